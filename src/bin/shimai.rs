@@ -18,6 +18,9 @@ fn main() -> ExitCode {
     if program.as_ref().is_some_and(|program| program == daemon::GROW_DEVICES) {
         return daemon::run_grow_devices(command_line);
     }
+    if program.as_ref().is_some_and(|program| program == daemon::DEVICE_TIMEOUT) {
+        return daemon::run_device_timeout(command_line);
+    }
     if let Some(exit) = program.as_deref().and_then(|program| cli::run_as_tool(program, &mut command_line)) {
         return exit;
     }

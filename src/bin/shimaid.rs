@@ -15,6 +15,9 @@ fn main() -> ExitCode {
     if program == daemon::GROW_DEVICES {
         return daemon::run_grow_devices(arguments);
     }
+    if program == daemon::DEVICE_TIMEOUT {
+        return daemon::run_device_timeout(arguments);
+    }
     if let Some(exit) = cli::run_as_tool(&program, arguments) {
         return exit;
     }

@@ -3,12 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 use super::arguments::{Common, Target, TargetArguments};
 use super::configuration::resources;
 use crate::cluster::agent::AgentResult;
 use crate::cluster::status::code;
 use crate::manager::Device;
+use crate::manager::agents::FrontEnd;
 
 /// Block devices of volumes.
 #[derive(Clone, Debug, Subcommand)]
@@ -21,6 +23,10 @@ pub enum DeviceCommand {
         /// Use this device path instead; only for a single volume
         #[arg(long, value_name = "PATH")]
         device: Option<PathBuf>,
+        /// The kind of device; auto is what shimaid's --device-front-end says
+        #[arg(long, value_name = "KIND", default_value_t)]
+        #[arg(value_parser = PossibleValuesParser::new(FrontEnd::NAMES).try_map(|name| name.parse::<FrontEnd>()))]
+        front_end: FrontEnd,
     },
     /// Remove the block devices; this needs neither the daemon nor the configuration
     #[command(name = "detach-device")]
@@ -49,9 +55,9 @@ async fn operate(common: &Common, run_dir: &Path, command: &DeviceCommand) -> Re
     let of = |volume| Device::new(run_dir, resource, volume, common.deadline(false).unwrap_or_default());
     let present = target.volume.map_or_else(|| Device::volumes(run_dir, resource), |volume| vec![volume]);
     match command {
-        DeviceCommand::Attach { device, .. } => {
+        DeviceCommand::Attach { device, front_end, .. } => {
             for (volume, name) in device_paths(common, target, device.as_deref())? {
-                of(volume)?.attach(&name).await?;
+                of(volume)?.with_front_end(*front_end).attach(&name).await?;
             }
         }
         DeviceCommand::Detach(_) => {

@@ -14,7 +14,7 @@ pub(crate) mod samples;
 mod shell;
 mod text;
 
-pub(crate) use daemon_info::DaemonInfo;
+pub(crate) use daemon_info::{BlockDevice, DaemonInfo};
 pub use json::json;
 pub(crate) use json::json_with;
 pub use proc_drbd::proc_drbd;

@@ -10,6 +10,7 @@ use clap::{Parser, ValueEnum, value_parser};
 use super::telemetry::OtlpEndpoint;
 use crate::engine::{AllowedClient, NbdLimits};
 use crate::io::backend::{self, Preference};
+use crate::manager::agents::FrontEnd;
 
 /// Runs replicated volumes and serves them over NBD.
 #[derive(Clone, Debug, Parser)]
@@ -105,6 +106,9 @@ pub struct Arguments {
     pub up: bool,
 }
 
+/// The default of `--device-timeout`. It is less than the 60 s in which Pacemaker expects a file system to stop.
+const DEVICE_TIMEOUT_SECONDS: u64 = 45;
+
 /// Runs replicated volumes and serves them over NBD.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "shimaid", version, max_term_width = 100)]
@@ -121,6 +125,14 @@ pub struct Invocation {
     #[arg(long, value_name = "BACKEND", env = backend::ENV_VAR)]
     #[arg(value_parser = PossibleValuesParser::new(Preference::NAMES).try_map(|name| name.parse::<Preference>()))]
     pub io_backend: Option<Preference>,
+    /// The default kind of local block device; auto is ublk from Linux 6.16 on, else nbd, else fuse
+    #[arg(long, value_name = "KIND", env = "SHIMAI_DEVICE_FRONT_END", default_value_t)]
+    #[arg(value_parser = PossibleValuesParser::new(FrontEnd::NAMES).try_map(|name| name.parse::<FrontEnd>()))]
+    pub device_front_end: FrontEnd,
+    /// How long local block devices wait for the next daemon if this one dies; then their requests fail
+    #[arg(long, value_name = "SECONDS", env = "SHIMAI_DEVICE_TIMEOUT", default_value_t = DEVICE_TIMEOUT_SECONDS)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub device_timeout: u64,
     /// Only check the options, and exit; `shimai replace-daemon` asks the installed program this way
     #[arg(long, hide = true)]
     pub check_replacement: bool,
@@ -128,7 +140,14 @@ pub struct Invocation {
 
 impl From<Arguments> for Invocation {
     fn from(arguments: Arguments) -> Self {
-        Self { arguments, nbd_shared_listen: None, io_backend: None, check_replacement: false }
+        Self {
+            arguments,
+            nbd_shared_listen: None,
+            io_backend: None,
+            check_replacement: false,
+            device_front_end: FrontEnd::Auto,
+            device_timeout: DEVICE_TIMEOUT_SECONDS,
+        }
     }
 }
 

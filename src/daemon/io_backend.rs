@@ -2,7 +2,7 @@
 
 use super::node::Node;
 use crate::control::Response;
-use crate::control::status::DaemonInfo;
+use crate::control::status::{BlockDevice, DaemonInfo};
 
 /// The reply to `version` with the option `json`.
 pub(super) async fn describe(node: &Node) -> Response {
@@ -19,6 +19,10 @@ pub(super) async fn describe(node: &Node) -> Response {
         buffered.dedup();
         info.buffered_volumes.insert(name.clone(), buffered);
         info.io_backends.insert(name, running.io_backend().name().to_owned());
+    }
+    for device in super::local_devices::list(node).await {
+        let listed = BlockDevice { path: device.path.display().to_string(), front_end: device.front_end.to_string() };
+        info.block_devices.entry(format!("{}/{}", device.resource, device.volume)).or_default().push(listed);
     }
     Response::Text(serde_json::to_string(&info).expect("its keys are strings"))
 }

@@ -1,12 +1,13 @@
-//! Keeps the local block devices of a resource as large as its volumes.
+//! Keeps the local block devices of a resource as large as its volumes, and lists them for the status.
 
 use std::path::{Path, PathBuf};
 use std::sync::Weak;
 
 use tokio::sync::watch;
 
+use super::node::Node;
 use super::running::RunningResource;
-use crate::manager::agents::grow_devices;
+use crate::manager::agents::{LocalDevice, grow_devices, local_devices};
 use crate::model::state::Role;
 
 /// Grows the devices after every change of size, also one that the peer has asked for. Returns when the resource ends.
@@ -21,16 +22,6 @@ pub(super) async fn grow_on_resize(run_dir: PathBuf, running: Weak<RunningResour
     }
 }
 
-/// Takes over the devices that the previous daemon served under this promotion.
-pub(super) async fn take_over(
-    _node: &super::node::Node,
-    running: &RunningResource,
-    promotion_id: u64,
-) -> Result<(), String> {
-    let is_current = running.promotion_id().await == Some(promotion_id);
-    if is_current { Ok(()) } else { Err(crate::replica::ResumeRefusal::Demoted.to_string()) }
-}
-
 /// Grows the devices of one volume. Returns a warning if one keeps its old size.
 pub(super) async fn grow(run_dir: &Path, running: &RunningResource, volume: u16) -> Option<String> {
     running.status().await.ok().filter(|status| status.role == Role::Primary)?;
@@ -39,4 +30,16 @@ pub(super) async fn grow(run_dir: &Path, running: &RunningResource, volume: u16)
     Some(format!(
         "the block device of {name}/{volume} keeps its old size until you restart the service that uses it: {why}"
     ))
+}
+
+/// Connects the resource's waiting devices that belong to this promotion.
+pub(super) async fn take_over(node: &Node, running: &RunningResource, promotion_id: u64) -> Result<(), String> {
+    let running = node.require(running.name()).map_err(|error| error.to_string())?;
+    super::devices::take_over(node, &running, promotion_id).await
+}
+
+/// The node's working devices.
+pub(super) async fn list(node: &Node) -> Vec<LocalDevice> {
+    let run_dir = node.run_dir().to_owned();
+    tokio::task::spawn_blocking(move || local_devices(&run_dir)).await.unwrap_or_default()
 }

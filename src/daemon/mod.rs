@@ -27,6 +27,7 @@ mod cluster_advice;
 mod collector;
 mod config_files;
 mod crash_point;
+mod devices;
 mod differences;
 mod error;
 mod events;
@@ -76,7 +77,9 @@ mod verbs;
 mod volume_definitions;
 mod volumes;
 
-pub use crate::manager::agents::{GROW_DEVICES, IN_CGROUP, run_grow_devices, run_in_cgroup};
+pub use crate::manager::agents::{
+    DEVICE_TIMEOUT, GROW_DEVICES, IN_CGROUP, run_device_timeout, run_grow_devices, run_in_cgroup,
+};
 pub use arguments::{Arguments, Invocation, TlsMode};
 pub use start::{run, run_invocation};
 

@@ -62,6 +62,7 @@ pub(super) struct Node {
     pub(super) resource_locks: ResourceLocks,
     pub(super) collector: StatusCollector,
     pub(super) nbd_ports: NbdPorts,
+    pub(super) devices: super::devices::Devices,
     pub(super) snapshots: super::snapshots::Snapshots,
     pub(super) pool_usage: super::pools::UsageCache,
     pub(super) volumes: LocalVolumes,
@@ -111,6 +112,7 @@ impl Node {
             resource_locks: ResourceLocks::default(),
             collector: StatusCollector::default(),
             nbd_ports: NbdPorts::default(),
+            devices: super::devices::Devices::default(),
             snapshots: super::snapshots::Snapshots::default(),
             pool_usage: super::pools::UsageCache::default(),
             volumes: LocalVolumes::default(),
@@ -414,7 +416,8 @@ impl Node {
         !self.activated_sockets.is_empty()
     }
 
-    fn nbd_socket(&self, resource: &str) -> PathBuf {
+    /// The path of a resource's unix socket for NBD clients.
+    pub(super) fn nbd_socket(&self, resource: &str) -> PathBuf {
         self.arguments.run_dir.join(format!("{resource}.nbd"))
     }
 

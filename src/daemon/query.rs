@@ -68,10 +68,14 @@ pub(super) async fn status(node: &Node, request: &Request, out: &ReplySink) -> R
     RequestError::of_several(errors)
 }
 
-/// Lines about the resources' backing stores, for the text that people read.
+/// Lines about the resources' block devices and backing stores, for the text that people read.
 async fn store_notes(node: &Node, statuses: &[ResourceStatus], number: Option<u16>) -> Option<String> {
-    let mut lines = Vec::new();
+    let (mut lines, devices) = (Vec::new(), super::local_devices::list(node).await);
     for ResourceStatus { name, .. } in statuses {
+        for device in devices.iter().filter(|it| it.resource == *name && number.is_none_or(|only| only == it.volume)) {
+            let (volume, path, front_end) = (device.volume, device.path.display(), device.front_end);
+            lines.push(format!("{name}/{volume}: block device {path} ({front_end})"));
+        }
         let Some(running) = node.find(name) else { continue };
         for note in running.store_notes(number).await {
             let (volume, Explanation { fact, rule, .. }) = (note.volume, note.explanation);

@@ -221,6 +221,7 @@ async fn prepare_successor(node: &Node, program: &Path, deadline: Instant) -> Re
 
 /// Ends this daemon's work so that the next one can continue it. A clean demotion saves the resync that follows a crash.
 pub(super) async fn hand_over(node: &Node, deadline: Instant) {
+    node.devices.keep_for_successor();
     for_each_resource(node, |running| async move { drop(running.request_resume(ResumeRequest::Pause).await) }).await;
     let manager = node.try_manager();
     if let Some(manager) = &manager {

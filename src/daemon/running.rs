@@ -240,6 +240,11 @@ impl RunningResource {
         grown
     }
 
+    /// Serves or closes a ublk device.
+    pub(super) fn send_ublk(&self, message: crate::engine::UblkMessage) -> Result<(), RequestError> {
+        self.handle.send_ublk(message).map_err(|error| self.unreachable(error))
+    }
+
     /// How the shared NBD port reaches it.
     pub(super) fn export_source(&self) -> ExportSource {
         self.handle.export_source()

@@ -19,6 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::arguments::{Arguments, Invocation};
 use super::certificates::Certificates;
+use super::devices::{self, Devices};
 use super::http::HttpServer;
 use super::journald::{JournaldFormat, JournaldWriter};
 use super::log_fields::EscapedFields;
@@ -145,7 +146,7 @@ fn exit_with_process(process: i32) -> anyhow::Result<()> {
 }
 
 fn serve(invocation: Invocation) -> anyhow::Result<()> {
-    let Invocation { arguments, nbd_shared_listen, io_backend, .. } = invocation;
+    let Invocation { arguments, nbd_shared_listen, io_backend, device_front_end, device_timeout, .. } = invocation;
     io_backend.into_iter().for_each(backend::prefer);
     let activated_sockets = listeners::passed().context("the sockets of LISTEN_FDS cannot be used")?;
     match arguments.parent {
@@ -182,6 +183,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     let shared_port = runtime.block_on(async { nbd_shared_listen.map(SharedPort::open).transpose() })?;
     let mut node = Node::new(arguments, name, certificates, activated_sockets);
     node.shared_port = shared_port.as_ref().map(|port| port.address);
+    node.devices = Devices::new(device_front_end, Duration::from_secs(device_timeout))?;
     let node = Arc::new(node);
     if let Some(port) = shared_port {
         let (tls, node) = (node.certificates.nbd(node.arguments()), Arc::clone(&node));
@@ -209,6 +211,7 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     super::open_ports::warnings(&node).iter().for_each(|warning| tracing::warn!("{warning}"));
     tokio::spawn(super::storage_reports::publish(Arc::clone(&node)));
     tokio::spawn(feed_systemd_watchdog());
+    let _device_socket = devices::listen(Arc::clone(&node))?;
     let server = tokio::spawn(server::serve(Arc::clone(&node), listener));
     if let Err(error) = member::start_supervised(&node).await {
         tracing::error!("this node cannot join its cluster: {error}");
@@ -242,6 +245,7 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
         _ = terminate.recv() => tracing::warn!("terminated again: exiting without stopping the cluster's services"),
         _ = interrupt.recv() => tracing::warn!("interrupted again: exiting without stopping the cluster's services"),
     }
+    devices::shut_down(&node).await;
     operate::stop_all(&node).await;
     node.shutdown_phase.send_replace(ShutdownPhase::Done);
     tokio::time::sleep(FINAL_REPLY_DELAY).await;

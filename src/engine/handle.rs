@@ -120,6 +120,8 @@ pub(super) enum Control {
     DiskReason { volume: usize, message: String },
     /// A question or a client from the port that all resources share.
     SharedPort(SharedPortMessage),
+    /// Serve or close a ublk device.
+    Ublk(super::UblkMessage),
     /// An event from the cluster manager.
     Manager(Event),
     /// Open and lock the volume's backing store, then tell the replica to attach it.
@@ -305,6 +307,11 @@ impl ResourceHandle {
     /// Replaces the reason that the status gives for a volume without a disk.
     pub(crate) fn set_disk_reason(&self, volume: usize, message: String) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::DiskReason { volume, message })
+    }
+
+    /// Serves or closes a ublk device.
+    pub(crate) fn send_ublk(&self, message: super::UblkMessage) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Ublk(message))
     }
 
     /// How the shared NBD port reaches this resource.

@@ -42,6 +42,7 @@ mod tag;
 mod tests;
 mod tls_handshakes;
 mod tls_session;
+mod ublk;
 
 pub use crate::replica::settings::PEERS_MAX;
 pub(crate) use disk::snapshot_copy::CopyTarget;
@@ -55,6 +56,7 @@ pub(crate) use resource::{Observation, ObservedVolume, ObserverCallback, Snapsho
 pub(crate) use resource::{Predecessor, ResumeFile, ResumeRequest, ResumeSpec};
 pub use resync_order::ResyncOrder;
 pub use specification::{BackingPaths, LinkTls, NbdLimits, NbdListen, PeerAddresses, ResourceSpec, UndoSpec};
+pub(crate) use ublk::{UblkAttachment, UblkMessage};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]

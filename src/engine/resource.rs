@@ -14,6 +14,7 @@
 //! disks, start in order. The thread sleeps only when no event is waiting. Completions are reaped between two pumps of
 //! a stream, or else its next send would wait behind a quiet send.
 
+mod attach;
 mod checkpoints;
 mod differences;
 mod observer;
@@ -35,7 +36,6 @@ pub(crate) use self::stores::StoreNote;
 pub(super) use self::volume_snapshots::SnapshotMessage;
 pub(crate) use self::volume_snapshots::SnapshotRequest;
 use super::alarm::DeadlineTimers;
-use super::disk::backing::OpenStores;
 use super::disk::diskless_reasons::{DiskCommand, DiskReasons};
 use super::disk::generations_file::GenerationsFiles;
 use super::disk::local::LocalDisks;
@@ -56,7 +56,6 @@ use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::{PathStatus, ResourceStatus};
 use crate::control::vitals::Vitals;
 use crate::io::backend::Backend;
-use crate::io::block_file::Punted;
 use crate::io::buffer::BufferPool;
 use crate::io::clock;
 use crate::io::ring::{Completion, Operation, Ring};
@@ -281,7 +280,8 @@ impl ResourceLoop {
             if timeout != Some(Duration::ZERO) {
                 self.is_busy = self.now < awake_until;
             }
-            if !polls || !completions.is_empty() {
+            if !polls || !completions.is_empty() || self.ring.has_command_results() {
+                self.nbd.receive_from_ublk(&mut self.ring, &mut self.events);
                 self.disks.expire_size_checks();
                 completions.drain(..).for_each(|completion| self.on_completion(completion));
                 return Ok(());
@@ -581,6 +581,9 @@ impl ResourceLoop {
             Control::Digests { id, digests } => self.resource.stage_digests(id, digests),
             Control::DiskReason { volume, message: text } => self.reasons.set(volume, Some(text)),
             Control::SharedPort(message) => self.on_shared_port(message),
+            Control::Ublk(message) => {
+                self.with_exports(|nbd, all, events, ring| nbd.on_ublk(message, all, events, ring))
+            }
             Control::Manager(event) => self.events.push_back(event),
             Control::Attach { id, volume, force, callback } => self.begin_attach(id, volume, force, callback),
             Control::ForcedResize { id, volume, command, callback } => {
@@ -716,105 +719,6 @@ impl ResourceLoop {
             volume.nbd = self.nbd.uris(name, own).collect();
         }
         status
-    }
-}
-
-/// Attaching disks.
-impl ResourceLoop {
-    fn begin_attach(&mut self, id: CommandId, volume: usize, force: bool, callback: ReplyCallback) {
-        let refuse = |code: ConfigurationRefusal, message: String| Refusal {
-            code: Code::Configuration(code),
-            sentence: message,
-            next: None,
-        };
-        let Some(paths) = self.spec.backing.get(volume).cloned().flatten() else {
-            return callback(Err(refuse(
-                ConfigurationRefusal::NoDisk,
-                format!("volume {volume} has no disk configured"),
-            )));
-        };
-        if !matches!(self.stopping, StopPhase::Running) {
-            return callback(Err(stopping_refusal()));
-        }
-        if let Some(how) = self.attach_conflict(volume) {
-            let code = ConfigurationRefusal::AlreadyAttached;
-            return callback(Err(refuse(code, format!("{}: {how}", paths.data.display()))));
-        }
-        let (direct, timeout, mailbox) = (self.spec.direct, self.spec.lock_patience, self.mailbox.clone());
-        let minor = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.minor);
-        let kept = self.spec.state_dir.as_ref().map(|directory| size_record::file(directory, minor));
-        let checkpoints = self.checkpoints_file(volume);
-        let inspect = self.store_inspector(volume, force);
-        let helper = std::thread::Builder::new().name("attach".to_owned()).spawn(move || {
-            let opened = OpenStores::open(&paths, direct, timeout).map(|opened| {
-                let remembered = kept.and_then(|kept| size_record::read(&kept, &paths.data));
-                Box::new(OpenStores {
-                    recorded_sizes: remembered,
-                    inspected: Some(Box::new(inspect(&opened))),
-                    checkpoints: checkpoints.as_deref().and_then(checkpoints::take_saved),
-                    ..opened
-                })
-            });
-            // If the resource has stopped in the meantime, the message is dropped, which closes the stores.
-            mailbox.send_blocking(Control::Opened { id, volume, opened });
-        });
-        match helper {
-            Ok(_) => {
-                self.opening[volume] = Some(id);
-                self.reasons.begin(id, volume, DiskCommand::Open);
-                self.callbacks.insert(id, callback);
-            }
-            Err(error) => callback(Err(refuse(
-                ConfigurationRefusal::OutOfMemory,
-                format!("cannot start a helper thread: {error}"),
-            ))),
-        }
-    }
-
-    /// Returns the reason why another attach of this volume is not possible now, if there is one.
-    fn attach_conflict(&self, volume: usize) -> Option<&'static str> {
-        match self.opening[volume] {
-            Some(id) if self.callbacks.contains_key(&id) => Some("is being opened for a pending attach"),
-            Some(_) => Some("is still being opened for an attach that was cancelled"),
-            None if !self.disks.has(volume) => None,
-            None => match self.resource.volume_facts(volume).disk {
-                DiskState::Failed => Some("is being detached"),
-                DiskState::Diskless | DiskState::Attaching => Some("is being attached"),
-                _ => Some("already attached"),
-            },
-        }
-    }
-
-    /// Cancels the volume's attach if its stores are still being opened. Returns false if there is no such attach.
-    fn cancel_opening(&mut self, volume: usize) -> bool {
-        let Some(id) = self.opening.get(volume).copied().flatten().filter(|id| self.callbacks.contains_key(id)) else {
-            return false;
-        };
-        let (code, message) = (ConfigurationRefusal::Interrupted, "detached while it was being opened".to_owned());
-        self.on_command_result(id, Err(Refusal { code: Code::Configuration(code), sentence: message, next: None }));
-        true
-    }
-
-    fn on_opened(&mut self, id: CommandId, volume: usize, opened: Result<Box<OpenStores>, Refusal>) {
-        self.opening[volume] = None;
-        let is_wanted = self.callbacks.contains_key(&id) && matches!(self.stopping, StopPhase::Running);
-        match opened {
-            Err(refusal) => self.on_command_result(id, Err(refusal)),
-            // The attach was cancelled in the meantime, so close the stores again.
-            Ok(_) if !is_wanted => drop(self.callbacks.remove(&id)),
-            Ok(mut opened) => {
-                self.events.push_back(Event::CheckpointsFound { volume, kept: opened.checkpoints.take() });
-                if !self.spec.settings.volumes[volume].disk_timeout.is_zero() {
-                    // The loop cannot enforce `disk-timeout` while it is blocked on the disk itself.
-                    opened.inline = Punted::None;
-                }
-                self.on_stores_opened(volume, &mut opened);
-                let facts = opened.facts();
-                self.disks.install(volume, *opened, &mut self.ring);
-                self.reasons.on_opened(id);
-                self.events.push_back(Event::Command { id, command: Command::Attach { volume, facts } });
-            }
-        }
     }
 }
 

@@ -48,6 +48,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "engine::PEERS_MAX",
             "manager::Device",
             "manager::agents::AgentHost",
+            "manager::agents::FrontEnd",
             "manager::agents::local_devices",
             "watch",
         ],

@@ -196,6 +196,7 @@ pub(crate) const FULL: &[Step] = &[
                 "--",
                 SKIP_UNITS,
                 SKIP_WORKLOADS,
+                tiers::SKIP_MANAGED_DEVICES,
                 "--nocapture",
             ],
             environment: &[("SHIMAI_ECOSYSTEM_FULL", "1")],
@@ -206,6 +207,12 @@ pub(crate) const FULL: &[Step] = &[
         "PostgreSQL on `map`, and Pacemaker behind a watchdog, under systemd on an emulated kernel",
         || run(&mut cargo_release(&["--test", "cluster", "ecosystem::units::", "--", "--test-threads=1"])),
     ),
+    function("devices", "ext4 on ublk and NBD through 20 kills and an upgrade (SHIMAI_DEVICE_KILLS); emulated", || {
+        packages::install_for(|step| step == "cluster")?;
+        let mut command = cargo_release(&["--test", "cluster", "ecosystem::local_devices::", "--", "--test-threads=1"]);
+        crate::run::with_defaults(&mut command, &[("SHIMAI_DEVICE_KILLS", "20")]);
+        run(&mut command)
+    }),
     function("workloads", "LVM pools; NFS, iSCSI, OCFS2 and GFS2 through a node failure; emulated kernels", || {
         packages::install_for(|step| step == "cluster")?;
         run(Command::new("tests/tools/workloads/fetch").arg("target/workloads"))?;

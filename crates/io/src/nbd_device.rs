@@ -20,6 +20,7 @@ use super::netlink::Netlink;
 pub use self::NbdConnection as Opened;
 
 const CONNECT: u8 = 1;
+const DISCONNECT: u8 = 2;
 const RECONFIGURE: u8 = 3;
 
 const INDEX: u16 = 1;
@@ -56,7 +57,8 @@ pub struct NbdDevice {
     pub index: u32,
     /// The backend identifier. Since Linux 5.14 the driver refuses a new socket that is offered with a different one.
     pub backend: String,
-    /// The time after which an unanswered request is resent on a new connection. Whole seconds, at least one.
+    /// The time after which an unanswered request is resent on a new connection, in whole seconds. With zero a slow
+    /// request does not end the connection, and `queue/io_timeout` in sysfs sets how soon a new one gets the request.
     pub io_timeout: Duration,
     /// How long a request waits for a new connection before it fails. Whole seconds, at least one.
     pub reconnect_delay: Duration,
@@ -91,20 +93,35 @@ impl NbdDevice {
         self.send_command(RECONFIGURE, opened, &[])
     }
 
+    /// Changes the size of the device, also while it is mounted.
+    ///
+    /// # Errors
+    /// As for [`Self::offer`].
+    pub fn resize(&self, bytes: u64) -> io::Result<()> {
+        send(RECONFIGURE, [self.identity(), attribute(SIZE_BYTES, &bytes.to_ne_bytes())].concat())
+    }
+
+    /// Fails all waiting and future requests. The device is free again after its last close.
+    ///
+    /// # Errors
+    /// The driver refused. A device with another backend identifier is left alone, which is no error.
+    pub fn disconnect(&self) -> io::Result<()> {
+        self.bytes().map_or(Ok(()), |_| disconnect(self.index))
+    }
+
+    fn identity(&self) -> Vec<u8> {
+        let backend = [self.backend.as_bytes(), &[0]].concat();
+        [attribute(INDEX, &self.index.to_ne_bytes()), attribute(BACKEND_IDENTIFIER, &backend)].concat()
+    }
+
     fn send_command(&self, command: u8, opened: &NbdConnection, settings: &[(u16, u64)]) -> io::Result<()> {
         let socket = attribute(SOCK_FD, &opened.socket.as_raw_fd().to_ne_bytes());
-        let mut attributes = [
-            attribute(INDEX, &self.index.to_ne_bytes()),
-            attribute(BACKEND_IDENTIFIER, &[self.backend.as_bytes(), &[0]].concat()),
-            attribute(SOCKETS, &attribute(SOCK_ITEM, &socket)),
-        ]
-        .concat();
+        let mut attributes = [self.identity(), attribute(SOCKETS, &attribute(SOCK_ITEM, &socket))].concat();
         let times = [(TIMEOUT, self.io_timeout.as_secs()), (DEAD_CONN_TIMEOUT, self.reconnect_delay.as_secs())];
-        attributes
-            .extend(times.iter().chain(settings).flat_map(|(kind, value)| attribute(*kind, &value.to_ne_bytes())));
-        let mut netlink = Netlink::open_protocol(NETLINK_GENERIC)?;
-        let family = family(&mut netlink)?;
-        netlink.request(Message { family, command, attributes }, NLM_F_ACK).map(drop)
+        // The driver's default is no timeout, and a timeout of zero would reset `queue/io_timeout`.
+        let numbers = times.iter().filter(|(_, seconds)| *seconds > 0).chain(settings);
+        attributes.extend(numbers.flat_map(|(kind, value)| attribute(*kind, &value.to_ne_bytes())));
+        send(command, attributes)
     }
 }
 
@@ -113,10 +130,21 @@ impl NbdDevice {
 /// # Errors
 /// The device was not set up over netlink, or was set up with a backend identifier.
 pub fn set_size(index: u32, bytes: u64) -> io::Result<()> {
-    let attributes = [attribute(INDEX, &index.to_ne_bytes()), attribute(SIZE_BYTES, &bytes.to_ne_bytes())].concat();
+    send(RECONFIGURE, [attribute(INDEX, &index.to_ne_bytes()), attribute(SIZE_BYTES, &bytes.to_ne_bytes())].concat())
+}
+
+/// Disconnects `/dev/nbd{index}`, whatever its backend identifier is.
+///
+/// # Errors
+/// The driver refused.
+pub fn disconnect(index: u32) -> io::Result<()> {
+    send(DISCONNECT, attribute(INDEX, &index.to_ne_bytes()))
+}
+
+fn send(command: u8, attributes: Vec<u8>) -> io::Result<()> {
     let mut netlink = Netlink::open_protocol(NETLINK_GENERIC)?;
     let family = family(&mut netlink)?;
-    netlink.request(Message { family, command: RECONFIGURE, attributes }, NLM_F_ACK).map(drop)
+    netlink.request(Message { family, command, attributes }, NLM_F_ACK).map(drop)
 }
 
 /// Marks the calling thread as an I/O flusher, so that its allocations do not wait for writeback, which may depend on

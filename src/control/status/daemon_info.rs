@@ -17,4 +17,15 @@ pub(crate) struct DaemonInfo {
     pub(crate) warnings: Vec<String>,
     /// For each resource that is up, the volumes whose data or metadata goes through the page cache.
     pub(crate) buffered_volumes: BTreeMap<String, Vec<u16>>,
+    /// The local block devices, by `RESOURCE/VOLUME`.
+    pub(crate) block_devices: BTreeMap<String, Vec<BlockDevice>>,
+}
+
+/// A local block device of a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) struct BlockDevice {
+    pub(crate) path: String,
+    /// `ublk`, `nbd` or `fuse`.
+    pub(crate) front_end: String,
 }

@@ -3,7 +3,9 @@
 //! The output is an array with one object per resource. The array's brackets and commas are on lines of their own,
 //! because line-oriented parsers rely on that.
 
-use super::{DaemonInfo, PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus};
+use super::{
+    BlockDevice, DaemonInfo, PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus,
+};
 use crate::model::state::ConnectionState;
 use core::net::SocketAddr;
 use serde::Serialize;
@@ -64,7 +66,11 @@ impl<'a> Resource<'a> {
             devices: status
                 .volumes
                 .iter()
-                .map(|it| Device { quorum: !daemon.lacks_quorum, ..Device::of(it, buffered) })
+                .map(|it| Device {
+                    quorum: !daemon.lacks_quorum,
+                    block_devices: daemon.block_devices.get(&format!("{}/{}", status.name, it.number)),
+                    ..Device::of(it, buffered)
+                })
                 .collect(),
             connections: status.peers.iter().map(|peer| Connection::of(peer, status)).collect(),
         }
@@ -89,6 +95,8 @@ struct Device<'a> {
     lower_pending: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     buffered: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    block_devices: Option<&'a Vec<BlockDevice>>,
     nbd: &'a [String],
 }
 
@@ -109,6 +117,7 @@ impl<'a> Device<'a> {
             upper_pending: status.upper_pending,
             lower_pending: status.lower_pending,
             buffered: buffered_volumes.map(|numbers| numbers.contains(&status.number)),
+            block_devices: None,
             nbd: &status.nbd,
         }
     }

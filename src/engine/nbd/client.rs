@@ -368,8 +368,12 @@ fn session_limits(limits: &NbdLimits) -> Limits {
 
 /// Builds a command's request id for the replica from the client id, the slot, and whether it is a read.
 pub(in crate::engine) fn request_id(client: u64, command: &Command) -> RequestId {
-    let is_read = matches!(command.kind, CommandKind::Read { .. });
-    RequestId(client << 32 | u64::from(command.slot) << 1 | u64::from(is_read))
+    request_id_of(client, command.slot, matches!(command.kind, CommandKind::Read { .. }))
+}
+
+/// The inverse of [`split_request_id`].
+pub(in crate::engine) fn request_id_of(client: u64, slot: u32, is_read: bool) -> RequestId {
+    RequestId(client << 32 | u64::from(slot) << 1 | u64::from(is_read))
 }
 
 /// Splits a request id into the client id, the slot, and whether it is a read.

@@ -6,7 +6,7 @@
 //!
 //! Invariant: the replica learns that a client has opened a volume before the client does.
 //!
-//! `clients` manages the clients' memory.
+//! `clients` manages the clients' memory. A ublk device (`engine::ublk`) is a client without a socket or a session.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -28,6 +28,7 @@ use crate::engine::specification::{NbdLimits, NbdListen};
 use crate::engine::stream;
 use crate::engine::stream::{ReceiveEnd, Stream};
 use crate::engine::tag::Tag;
+use crate::engine::ublk::{UblkMessage, UblkQueues};
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
 use crate::io::descriptor_limit::percent_in_use;
@@ -37,6 +38,7 @@ use crate::io::{listeners, unix};
 use crate::model::ids::RequestId;
 use crate::model::time::{Instant, earlier};
 use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
+use crate::nbd::ExportLookup;
 use crate::nbd::session::{CommandKind, Output, Reply};
 use crate::nbd::wire::NbdErrno;
 use crate::replica::action::RequestError;
@@ -115,6 +117,7 @@ pub(in crate::engine) struct NbdServer {
     is_accepting: bool,
     next_client: u64,
     clients: NbdClients,
+    ublk: UblkQueues,
     /// The number of clients that have each export open.
     open_counts: BTreeMap<OpenExport, u32>,
     pub(in crate::engine) zeroing: ZeroingQueue,
@@ -157,6 +160,7 @@ impl NbdServer {
             is_accepting: true,
             next_client: 0,
             clients: NbdClients::new(limits),
+            ublk: UblkQueues::default(),
             open_counts: BTreeMap::new(),
             zeroing: ZeroingQueue::default(),
             serializers: BTreeMap::new(),
@@ -240,6 +244,43 @@ impl NbdServer {
         }
     }
 
+    /// Serves or closes a ublk device. It is refused whenever an NBD client of its export would be.
+    pub(in crate::engine) fn on_ublk(
+        &mut self,
+        message: UblkMessage,
+        exports: &Exports<'_>,
+        events: &mut VecDeque<Event>,
+        ring: &mut Ring,
+    ) {
+        let attachment = match message {
+            UblkMessage::Close(token) => return self.ublk.close(Some(token), "it was detached"),
+            UblkMessage::Serve(attachment) => *attachment,
+        };
+        let refusal = exports.find(&attachment.export).and_then(|export| export.refusal).or_else(|| {
+            let is_demoted = exports.resource.promotion_id() != attachment.promotion_id;
+            is_demoted.then(|| "the node has been demoted since the device was created".to_owned())
+        });
+        match (exports.resolve(&attachment.export), refusal) {
+            (open @ Some(OpenExport::Volume(volume)), None) if self.is_accepting => {
+                self.next_client += 1;
+                if self.ublk.insert(self.next_client, volume, attachment, ring) {
+                    events.extend(update_open_count(&mut self.open_counts, open, 1));
+                }
+            }
+            (_, refusal) => (attachment.on_ready)(Err(refusal.unwrap_or_else(|| "the volume is not served".into()))),
+        }
+    }
+
+    /// Appends the new requests of the ublk devices to `events`.
+    pub(in crate::engine) fn receive_from_ublk(&mut self, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        let Self { ublk, pool, zeroing, serializers, .. } = self;
+        ublk.receive(ring, pool, |request| {
+            if let Some((request, unaligned)) = zeroing.submit(request, None) {
+                serializers.entry(request.volume).or_default().submit(request, unaligned, events);
+            }
+        });
+    }
+
     /// A new client, if the limits allow one.
     fn admit(
         &mut self,
@@ -316,7 +357,7 @@ impl NbdServer {
                     Output::Close(reason) => client.close(&reason),
                     Output::Opened(export) => {
                         client.open = exports.resolve(&export.name);
-                        events.extend(update_open_count(open_counts, client, 1));
+                        events.extend(update_open_count(open_counts, client.open, 1));
                     }
                     Output::Command(mut command) => {
                         client.clip_read(&mut command, exports);
@@ -368,6 +409,10 @@ impl NbdServer {
     /// Sends the reply to a command that did not go to the replica.
     pub(in crate::engine) fn send_reply(&mut self, id: RequestId, reply: Reply) {
         let (client, slot, _) = split_request_id(id);
+        if self.ublk.volume_of(client).is_some() {
+            // Every request of a device is for the replica, so this one was abandoned.
+            return self.ublk.complete(id, None);
+        }
         self.clients.mark_for_service(client).expect("a client is kept until its requests complete").reply(slot, reply);
     }
 
@@ -379,6 +424,13 @@ impl NbdServer {
         events: &mut VecDeque<Event>,
     ) {
         let (client, slot, is_read) = split_request_id(id);
+        if let Some(volume) = self.ublk.volume_of(client) {
+            let outcome = self.serializers.entry(volume).or_default().on_reply(id, is_read, result, events);
+            if let Some(result) = outcome.filter(|result| !self.zeroing.finish(id, result.is_ok())) {
+                self.ublk.complete(id, result.ok());
+            }
+            return self.continue_zeroing(events);
+        }
         let Some(client) = self.clients.mark_for_service(client) else { return };
         if let Some(OpenExport::Volume(volume)) = client.open {
             let Some(outcome) = self.serializers.entry(volume).or_default().on_reply(id, is_read, result, events)
@@ -402,7 +454,9 @@ impl NbdServer {
     fn continue_zeroing(&mut self, events: &mut VecDeque<Event>) {
         while let Some((request, unaligned)) = self.zeroing.start_next() {
             let (client, ..) = split_request_id(request.id);
-            if self.clients.mark_for_service(client).is_some_and(|client| client.needs_pending_work()) {
+            if self.ublk.is_serving(client)
+                || self.clients.mark_for_service(client).is_some_and(|client| client.needs_pending_work())
+            {
                 self.serializers.entry(request.volume).or_default().submit(request, unaligned, events);
             } else {
                 // The client may have reconnected, and be writing to the range that is still to be zeroed.
@@ -429,6 +483,7 @@ impl NbdServer {
 
     /// Closes all clients that have a live volume open.
     pub(in crate::engine) fn close_volume_clients(&mut self, reason: &str) {
+        self.ublk.close(None, reason);
         let held = self.serializers.values_mut().flat_map(WriteSerializer::abandon);
         for id in held.chain(self.zeroing.abandon()).collect::<Vec<_>>() {
             self.zeroing.finish(id, false);
@@ -456,6 +511,7 @@ impl NbdServer {
     /// Closes all clients, and stops accepting new ones.
     pub(in crate::engine) fn close_all(&mut self, reason: &str) {
         self.is_accepting = false;
+        self.ublk.close(None, reason);
         for client in self.clients.mark_all_for_service(|_| true) {
             client.close_for(reason);
         }
@@ -464,6 +520,7 @@ impl NbdServer {
     /// Like `close_all`, but at once and without any further reply.
     pub(in crate::engine) fn abort_all(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
         self.is_accepting = false;
+        self.ublk.abandon();
         for client in self.clients.mark_all_for_service(|_| true) {
             client.abort(reason, now, ring);
         }
@@ -475,7 +532,7 @@ impl NbdServer {
     }
 
     pub(in crate::engine) fn is_idle(&self) -> bool {
-        self.clients.iter().len() == 0
+        self.clients.iter().len() == 0 && self.ublk.is_idle()
     }
 
     pub(in crate::engine) fn has_volume_clients(&self) -> bool {
@@ -493,8 +550,10 @@ impl NbdServer {
     /// Starts accepts, sends and receives, and removes the clients that have finished.
     pub(in crate::engine) fn pump(&mut self, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
         for gone in self.clients.pump(now, ring) {
-            events.extend(update_open_count(&mut self.open_counts, &gone, -1));
+            events.extend(update_open_count(&mut self.open_counts, gone.open, -1));
         }
+        let Self { ublk, open_counts, .. } = self;
+        ublk.pump(ring, |volume| events.extend(update_open_count(open_counts, Some(OpenExport::Volume(volume)), -1)));
         self.listen(ring);
     }
 
@@ -513,8 +572,8 @@ fn prepare_tcp(socket: &OwnedFd) -> Option<String> {
 
 /// Updates the open count when a client opens an export or leaves. For a live volume, returns the event that tells the
 /// replica the new count.
-fn update_open_count(all: &mut BTreeMap<OpenExport, u32>, client: &NbdClient, change: i32) -> Option<Event> {
-    let open = client.open?;
+fn update_open_count(all: &mut BTreeMap<OpenExport, u32>, open: Option<OpenExport>, change: i32) -> Option<Event> {
+    let open = open?;
     let open_counts =
         all.remove(&open).unwrap_or(0).checked_add_signed(change).expect("a client is counted before it is removed");
     all.extend((open_counts > 0).then_some((open, open_counts)));

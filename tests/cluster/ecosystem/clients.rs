@@ -201,7 +201,7 @@ const DEVICE: &str = r#"set -ex
     shimai attach-device own; shimai attach-device own; [ $(readlink /dev/drbd7) = /dev/nbd1 ]
     mkfs.ext4 -q /dev/drbd7; mount /dev/drbd7 /mnt; shimai --timeout 1 detach-device own 2>&1 | grep 'still in use'; umount /mnt
     shimai detach-device own; shimai secondary own; shimai primary own; shimai attach-device own
-    kill -9 $!; wait $! || :; shimai check-device own && exit 1
+    kill -9 $!; wait $! || :; shimai --timeout 2 check-device own && exit 1
     shimai detach-device own; [ ! -L /dev/drbd7 ]; [ -e /sys/block/nbd0/pid ]"#;
 
 /// Boots a VM on the switch, with two disks of `disk_mib` MiB.

@@ -12,6 +12,7 @@ mod fence_agent;
 mod http;
 #[path = "../../interop/image.rs"]
 mod image;
+mod local_devices;
 #[path = "../../interop/machine.rs"]
 #[allow(dead_code, reason = "the pairs with a kernel use the rest")]
 mod machine;

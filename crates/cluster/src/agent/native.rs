@@ -6,9 +6,12 @@ use super::name::Native;
 /// One parameter: agent, name, whether it is required, type, default and summary.
 type ParameterRow = (Native, &'static str, bool, ParameterType, Option<&'static str>, &'static str);
 
+const FRONT_END: &str = "the kind of block device for the volume: auto, ublk, nbd or fuse";
+
 const PARAMETERS: &[ParameterRow] = &[
     (Native::Disk, "volume", true, ParameterType::Text, None, "a replicated volume: RESOURCE or RESOURCE/NUMBER"),
     (Native::Disk, "device", false, ParameterType::Text, Some("/dev/shimai/VOLUME"), "the path of the block device"),
+    (Native::Disk, "front_end", false, ParameterType::Text, Some("auto"), FRONT_END),
     (
         Native::Mount,
         "device",
@@ -25,6 +28,7 @@ const PARAMETERS: &[ParameterRow] = &[
         None,
         "a replicated volume to mount instead: RESOURCE or RESOURCE/NUMBER",
     ),
+    (Native::Mount, "front_end", false, ParameterType::Text, Some("auto"), FRONT_END),
     (Native::Mount, "directory", true, ParameterType::Text, None, "where"),
     (Native::Mount, "fstype", false, ParameterType::Text, None, "the file system type; detected if omitted"),
     (Native::Mount, "options", false, ParameterType::Text, None, "mount options"),

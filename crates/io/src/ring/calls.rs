@@ -41,6 +41,11 @@ pub(super) enum Call {
     Shutdown(i32),
     /// Owns the descriptor that it closes.
     Close(RawFd),
+    /// A command for the descriptor's driver. Only io_uring can give one.
+    Command {
+        opcode: u32,
+        data: [u8; 16],
+    },
     Nop,
 }
 

@@ -26,6 +26,7 @@
 //! The caller decides which operations to start, and in which order.
 
 mod calls;
+mod commands;
 mod completion;
 mod driver;
 mod helper;
@@ -48,6 +49,7 @@ use std::time::Duration;
 use slab::Slab;
 
 use self::calls::{Call, SocketCall, Submission};
+use self::commands::{Commands, FIRST_COMMAND};
 use self::driver::Driver;
 use self::helper::{Helper, Job};
 use self::in_flight::{InFlight, LINKED, Step};
@@ -89,6 +91,7 @@ pub struct Ring {
     reaped: Vec<(u64, i32)>,
     free: FreeList,
     helper: Option<Helper>,
+    commands: Commands,
     /// The ring is being dropped, so no new entries are submitted.
     closing: bool,
     /// The kernel ties a ring to its thread.
@@ -133,6 +136,7 @@ impl Ring {
             reaped: Vec::new(),
             free: FreeList::default(),
             helper: None,
+            commands: Commands::default(),
             closing: false,
             not_send: PhantomData,
         }
@@ -153,10 +157,7 @@ impl Ring {
     /// The kernel refused; `WouldBlock`: completions must be taken first.
     pub fn unregister(&mut self, descriptor: &Descriptor) -> io::Result<()> {
         // Queued entries refer to the slot, so submit them before clearing it.
-        self.flush_queue().map_err(io::Error::other)?;
-        if self.driver.has_queued() {
-            return Err(io::ErrorKind::WouldBlock.into());
-        }
+        self.submit_all()?;
         self.driver.unregister(descriptor)
     }
 
@@ -237,7 +238,8 @@ impl Ring {
     pub fn submit_and_wait(&mut self, timeout: Option<Duration>) -> Result<(), RingError> {
         self.drain_backlog()?;
         let has_completions = !self.finished.is_empty() || self.driver.completed() > self.quiet as usize;
-        let nothing_to_wait_for = timeout.is_none() && self.in_flight.len() == self.quiet as usize;
+        let nothing_to_wait_for =
+            timeout.is_none() && self.in_flight.len() == self.quiet as usize && self.commands.is_empty();
         if has_completions && !self.driver.has_queued() {
             return Ok(());
         }
@@ -333,6 +335,7 @@ impl Ring {
         match user_data {
             IGNORED => (),
             HELPER => self.on_helper_ready(),
+            FIRST_COMMAND.. => self.commands.on_completion(user_data, result),
             _ => {
                 let index = u32::try_from(user_data & (LINKED - 1)).expect("31 bits fit 32");
                 let generation = u32::try_from(user_data >> 32).expect("32 bits fit 32");
@@ -403,11 +406,11 @@ impl Ring {
         }
     }
 
-    /// Queues a poll or a cancellation that belongs to no flight. False if the queue stays full.
+    /// Queues a poll, a cancellation or a driver command that belongs to no flight. False if the queue stays full.
     fn push_internal(&mut self, submission: &Submission<'_>) -> bool {
         let has_room = self.driver.has_room() || self.flush_queue().is_ok() && self.driver.has_room();
         if has_room {
-            // SAFETY: these calls name no memory, and the helper's descriptor lives as long as the ring.
+            // SAFETY: these calls name no memory, and the ring keeps their descriptors open.
             unsafe { self.driver.push(submission) };
         }
         has_room

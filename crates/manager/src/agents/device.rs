@@ -1,21 +1,20 @@
 //! Exposes a volume as a block device with a stable name, for use without shimai's cluster manager (`shimai
 //! attach-device`).
 //!
-//! It uses the kernel's NBD device if the driver and `nbd-client` are available, and otherwise the loop device of
-//! `disk`. State files sit next to that module's file: `.nbd` has the output of `nbd-client`, `.pid` identifies the
-//! kernel's connection, and `.name` links to the stable name. With them, a device can be removed without the daemon or
-//! the configuration, even after an interrupted attach. The kernel does not reconnect, so a device ends with its
-//! tenure.
+//! It has the front ends of `volume_device`, and one more for a daemon that lacks the privileges to create a device:
+//! `nbd-client`, whose device does not outlive the daemon. State files sit next to the file of `disk`: `.nbd` has the
+//! output of `nbd-client`, `.pid` identifies the kernel's connection, and `.name` links to the stable name. With them, a
+//! device can be removed without the daemon or the configuration, even after an interrupted attach.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
-
 use super::AgentHost;
-use super::disk::{POLL_INTERVAL, VolumeDisk, create_link, is_free, unlink};
+use super::disk::{VolumeDisk, create_link, unlink};
+use super::front_end::FrontEnd;
 use super::script::{plain_environment, run_for_result};
+use super::volume_device::{Attached, no_nbd_driver, wait_until_free};
 use shimai_cluster::agent::AgentResult;
 use shimai_cluster::status::code;
 
@@ -41,6 +40,13 @@ impl Device {
         Ok(Self { disk: host.disk(&format!("{resource}/{volume}"), None)?, limit })
     }
 
+    /// Sets the front end for a device that [`Self::attach`] creates. An existing device keeps its own.
+    #[must_use]
+    pub fn with_front_end(mut self, front_end: FrontEnd) -> Self {
+        self.disk.front_end = Some(front_end.to_string());
+        self
+    }
+
     /// The volumes of a resource that have a device, or the state files of one.
     #[must_use]
     pub fn volumes(run_dir: &Path, resource: &str) -> Vec<u16> {
@@ -55,7 +61,8 @@ impl Device {
     /// # Errors
     /// `name` belongs to another program, or this node does not serve the volume.
     pub async fn attach(&self, name: &Path) -> Result<(), AgentResult> {
-        let may_be_ours = |to: PathBuf| ["/dev/nbd", "/dev/loop"].iter().any(|it| to.to_string_lossy().starts_with(it));
+        let may_be_ours =
+            |to: PathBuf| ["/dev/ublkb", "/dev/nbd", "/dev/loop"].iter().any(|it| to.to_string_lossy().starts_with(it));
         if name.exists() && !fs::read_link(name).is_ok_and(may_be_ours) {
             // This error code limits the failure to this node.
             let text = format!("{} already exists and was not created by shimai; name another device", name.display());
@@ -66,35 +73,33 @@ impl Device {
         }
         self.detach().await?;
         create_link(&self.state_file("name"), name)?;
-        let device = if self.shell(HAS_DRIVER, &[]).await.is_ok() {
-            let [device_record, pid] = ["nbd", "pid"].map(|extension| self.state_file(extension));
-            self.shell(CONNECT, &[&self.disk.socket, self.disk.export.as_ref(), &device_record, &pid]).await?;
-            self.kernel_device()
-                .ok_or_else(|| AgentResult::because(code::FAILED, "nbd-client did not print a device name"))?
-        } else {
-            let device = self.disk.attach(self.limit).await?;
-            // With two Primaries the peer writes too. A buffered loop device would return old data from the page cache
-            // of nbdfuse's file, even to a reader that uses O_DIRECT.
-            self.shell(r#"losetup --direct-io=on "$0""#, &[&device]).await?;
-            device
+        let device = match self.disk.request_device(Some(name), self.limit).await? {
+            Attached::Device(device) => device,
+            Attached::Declined(wanted) if wanted != FrontEnd::Fuse && self.shell(HAS_DRIVER, &[]).await.is_ok() => {
+                let [device_record, pid] = ["nbd", "pid"].map(|extension| self.state_file(extension));
+                self.shell(CONNECT, &[&self.disk.socket, self.disk.export.as_ref(), &device_record, &pid]).await?;
+                nbd_client_device(&self.disk.file)
+                    .ok_or_else(|| AgentResult::because(code::FAILED, "nbd-client did not print a device name"))?
+            }
+            Attached::Declined(FrontEnd::Nbd) => return Err(no_nbd_driver()),
+            Attached::Declined(_) => {
+                let device = self.disk.attach_loop(self.limit).await?;
+                // With two Primaries the peer writes too. A buffered loop device would return old data from the page
+                // cache of nbdfuse's file, even to a reader that uses O_DIRECT.
+                self.shell(r#"losetup --direct-io=on "$0""#, &[&device]).await?;
+                device
+            }
         };
         create_link(name, &device)
     }
 
-    /// Removes the device and its name.
+    /// Removes the device and its name. A device that waits for a daemon is failed, even if it is mounted.
     ///
     /// # Errors
     /// The device is still in use.
     pub async fn detach(&self) -> Result<(), AgentResult> {
-        if let Some(device) = self.kernel_device() {
-            let freed = timeout(self.limit, async {
-                while !is_free(device.clone()).await {
-                    sleep(POLL_INTERVAL).await;
-                }
-            });
-            freed
-                .await
-                .map_err(|_| AgentResult::because(code::FAILED, format!("{} is still in use", device.display())))?;
+        if let Some(device) = nbd_client_device(&self.disk.file) {
+            wait_until_free(&device, self.limit).await?;
             // A process with a non-exclusive open may have dirty pages. Ignore a failed sync, since a dead device
             // cannot be synced.
             self.shell(r#"sync "$0"; nbd-client -d "$0""#, &[&device]).await?;
@@ -110,7 +115,7 @@ impl Device {
     /// # Errors
     /// The device or its link is missing, or the volume cannot be read.
     pub async fn check(&self) -> Result<(), AgentResult> {
-        let device = match self.kernel_device() {
+        let device = match nbd_client_device(&self.disk.file) {
             Some(device) => self
                 .shell(r#"dd if="$0" of=/dev/null bs=4096 count=1 iflag=direct"#, &[&device])
                 .await
@@ -127,22 +132,14 @@ impl Device {
 
     /// Gives the device, if there is one, the size of the volume.
     pub(super) async fn grow(&self) -> std::io::Result<()> {
-        match self.kernel_device() {
-            Some(device) => self.disk.grow_kernel_device(&device, self.limit).await,
+        match nbd_client_device(&self.disk.file) {
+            Some(device) => self.disk.grow_nbd_client_device(&device, self.limit).await,
             None => self.disk.grow(self.limit).await,
         }
     }
 
     fn name(&self) -> Option<PathBuf> {
         fs::read_link(self.state_file("name")).ok()
-    }
-
-    pub(super) fn kernel_device(&self) -> Option<PathBuf> {
-        let device_record = fs::read_to_string(self.state_file("nbd")).ok()?;
-        let name = device_record.split_whitespace().find_map(|field| field.strip_prefix("/dev/"))?;
-        let (pid, ours) =
-            (fs::read(format!("/sys/block/{name}/pid")).ok()?, fs::read(self.state_file("pid")).unwrap_or_default());
-        (ours.is_empty() || ours == pid).then(|| Path::new("/dev").join(name))
     }
 
     fn state_file(&self, extension: &str) -> PathBuf {
@@ -155,4 +152,13 @@ impl Device {
         let done = run_for_result(Path::new("/bin/sh"), &text, plain_environment(), self.limit).await;
         if done.code == Some(code::OK) { Ok(()) } else { Err(AgentResult::because(code::FAILED, done.reason)) }
     }
+}
+
+/// Returns the device that `nbd-client` has connected, by the state files next to `file`.
+pub(super) fn nbd_client_device(file: &Path) -> Option<PathBuf> {
+    let read = |extension: &str| fs::read_to_string(format!("{}.{extension}", file.display()));
+    let device_record = read("nbd").ok()?;
+    let name = device_record.split_whitespace().find_map(|field| field.strip_prefix("/dev/"))?;
+    let (pid, ours) = (fs::read_to_string(format!("/sys/block/{name}/pid")).ok()?, read("pid").unwrap_or_default());
+    (ours.is_empty() || ours == pid).then(|| Path::new("/dev").join(name))
 }

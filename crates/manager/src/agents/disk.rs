@@ -1,12 +1,14 @@
 //! Exposes a replicated volume as a local block device, for the built-in agent `disk` and for `mount` with a volume.
 //!
+//! `volume_device` handles all front ends. This file has the one for kernels without the ublk and NBD drivers:
+//!
 //! ```text
 //! RUN/data.nbd  ──nbdfuse──►  RUN/agents/disks/data.0, a file  ──losetup──►  /dev/loop3  ◄──link──  /dev/shimai/data
 //! ```
 //!
-//! This avoids the `nbd` driver, which some kernels lack. A flush of the device flushes the volume.
+//! A flush of the device flushes the volume.
 //!
-//! Only the node that serves the volume can have the device. If the daemon dies, the device's monitor fails, so its
+//! Only the node that serves the volume can have the device. If the daemon dies, a loop device's monitor fails, so its
 //! users are stopped and then started where the volume is served.
 
 use std::fs::{self, OpenOptions};
@@ -35,12 +37,18 @@ const LINK_DIRECTORY: &str = "/dev/shimai";
 /// file.
 const START_NBDFUSE: &str = r#"setsid nbdfuse "$0" "$1" </dev/null >/dev/null 2>"$2" & echo $!"#;
 
-/// A volume that can be attached as a loop device.
+/// A volume that can be attached as a block device.
 pub(super) struct VolumeDisk {
+    pub(super) resource: String,
+    pub(super) volume: u16,
+    /// The daemon's run directory.
+    pub(super) run_dir: PathBuf,
+    /// The value of the parameter `front_end`.
+    pub(super) front_end: Option<String>,
     /// The resource's NBD socket, on which `export` names the volume.
     pub(super) socket: PathBuf,
     pub(super) export: String,
-    /// The file as which nbdfuse exposes the volume.
+    /// The file as which nbdfuse exposes the volume. The device's state files have its name and an extension.
     pub(super) file: PathBuf,
 }
 
@@ -53,13 +61,13 @@ impl AgentHost {
         };
         let link =
             parameter("device").map_or_else(|| Path::new(LINK_DIRECTORY).join(volume.replace('/', ".")), PathBuf::from);
-        let disk = match self.disk(volume, call.meta.get(TENURE)) {
+        let disk = match self.disk_for(volume, call) {
             Ok(disk) => disk,
             Err(why) => return why,
         };
         let done = match call.operation.as_str() {
             "start" => match check_link_path(&link) {
-                Ok(()) => disk.attach(call.timeout).await.and_then(|device| create_link(&link, &device)),
+                Ok(()) => disk.attach(Some(&link), call.timeout).await.and_then(|device| create_link(&link, &device)),
                 Err(why) => Err(why),
             },
             "stop" => disk.detach(call.timeout).await.and_then(|()| unlink(&link)),
@@ -69,17 +77,27 @@ impl AgentHost {
         done.map_or_else(|why| why, |()| AgentResult::of(code::OK))
     }
 
+    /// The `VolumeDisk` with the tenure and the front end of an agent call.
+    pub(super) fn disk_for(&self, volume: &str, call: &AgentCall) -> Result<VolumeDisk, AgentResult> {
+        let front_end = call.parameters.get("front_end").filter(|value| !value.is_empty()).cloned();
+        Ok(VolumeDisk { front_end, ..self.disk(volume, call.meta.get(TENURE))? })
+    }
+
     /// The `VolumeDisk` for `RESOURCE` or `RESOURCE/VOLUME`. With `tenure`, it can only connect during that tenure.
     pub(super) fn disk(&self, volume: &str, tenure: Option<&String>) -> Result<VolumeDisk, AgentResult> {
         let (resource, number) = volume.split_once('/').unwrap_or((volume, "0"));
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
-        if resource.is_empty() || !resource.chars().all(is_plain) || number.parse::<u16>().is_err() {
+        let (true, Ok(parsed)) = (!resource.is_empty() && resource.chars().all(is_plain), number.parse()) else {
             let words = format!("invalid volume={volume:?}: expected RESOURCE or RESOURCE/NUMBER");
             return Err(AgentResult::because(code::NOT_CONFIGURED, words));
-        }
+        };
         let socket = self.daemon.join(format!("{resource}.nbd"));
         let tenure = tenure.map(|tenure| format!("@{tenure}")).unwrap_or_default();
         Ok(VolumeDisk {
+            resource: resource.to_owned(),
+            volume: parsed,
+            run_dir: self.daemon.clone(),
+            front_end: None,
             socket,
             export: format!("{volume}{tenure}"),
             file: self.run.join("disks").join(format!("{resource}.{number}")),
@@ -89,18 +107,13 @@ impl AgentHost {
 
 impl VolumeDisk {
     /// The loop device, if there is one.
-    pub(super) fn device(&self) -> Option<PathBuf> {
+    pub(super) fn loop_device(&self) -> Option<PathBuf> {
         loop_device::find(&self.file)
     }
 
-    /// Attaches the volume, and returns the loop device.
-    pub(super) async fn attach(&self, limit: Duration) -> Result<PathBuf, AgentResult> {
+    /// Attaches a volume that has no device, and returns the loop device.
+    pub(super) async fn attach_loop(&self, limit: Duration) -> Result<PathBuf, AgentResult> {
         let deadline = Instant::now() + limit;
-        match self.monitor(limit / 3).await {
-            Ok(device) => return Ok(device),
-            // Clean up anything left from a daemon that died.
-            Err(_) => self.detach(limit / 3).await?,
-        }
         let created = self.file.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&self.file, ""));
         created.map_err(|error| AgentResult::because(code::FAILED, format!("{}: {error}", self.file.display())))?;
         let log = self.file.with_extension("log");
@@ -143,15 +156,15 @@ impl VolumeDisk {
         if let Err(error) = self.grow(limit / 3).await {
             tracing::warn!("cannot compare the size of the new block device with its volume: {error}");
         }
-        self.device()
+        self.loop_device()
             .ok_or_else(|| AgentResult::because(code::FAILED, "losetup did not create a loop device for the volume"))
     }
 
     /// Detaches the loop device and unmounts nbdfuse. Fails if the device stays in use, since the volume then cannot
     /// leave this node.
-    pub(super) async fn detach(&self, limit: Duration) -> Result<(), AgentResult> {
+    pub(super) async fn detach_loop(&self, limit: Duration) -> Result<(), AgentResult> {
         let deadline = Instant::now() + limit;
-        while let Some(device) = self.device() {
+        while let Some(device) = self.loop_device() {
             let name = device.to_string_lossy().into_owned();
             if !is_free(device).await {
                 if Instant::now() + POLL_INTERVAL >= deadline {
@@ -173,8 +186,8 @@ impl VolumeDisk {
     }
 
     /// Checks that the loop device exists and the volume can be read, and returns the device.
-    pub(super) async fn monitor(&self, limit: Duration) -> Result<PathBuf, AgentResult> {
-        let device = self.device().ok_or_else(|| AgentResult::of(code::NOT_RUNNING))?;
+    pub(super) async fn monitor_loop(&self, limit: Duration) -> Result<PathBuf, AgentResult> {
+        let device = self.loop_device().ok_or_else(|| AgentResult::of(code::NOT_RUNNING))?;
         // Read in a child process, which can be abandoned if the volume hangs.
         let file = self.file.to_string_lossy();
         let words = ["dd", "bs=4096", "count=1", "of=/dev/null", "status=none", &format!("if={file}")];

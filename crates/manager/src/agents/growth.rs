@@ -1,6 +1,7 @@
 //! Grows the local block devices of a volume after `resize`, while they are in use.
 //!
-//! The kernel's NBD device takes a new size over netlink. nbdfuse cannot change the size of its file, so it opens the export
+//! The kernel's NBD device takes a new size over netlink, and a ublk device by a command of Linux 6.16.
+//! nbdfuse cannot change the size of its file, so it opens the export
 //! `NAME/growable`, which claims to be huge, and the size limit of the loop device gives the real size.
 //!
 //! Changing that limit writes the device's dirty pages, through the daemon. A thread of the daemon that waited for this could
@@ -17,6 +18,8 @@ use tokio::time::timeout;
 
 use super::device::Device;
 use super::disk::VolumeDisk;
+use super::front_end::FrontEnd;
+use super::kernel_device::KernelDevice;
 use super::loop_device::attribute;
 use super::{AgentHost, export_size};
 use shimai_io::{loop_device, nbd_device};
@@ -91,9 +94,12 @@ impl VolumeDisk {
         (bytes > 0).then_some(bytes)
     }
 
-    /// Gives the loop device, if there is one, the size of the volume.
+    /// Gives the device, if there is one, the size of the volume.
     pub(super) async fn grow(&self, limit: Duration) -> io::Result<()> {
-        let Some(device) = self.device() else { return Ok(()) };
+        if let Some(device) = self.kernel_device().filter(KernelDevice::is_usable) {
+            return self.grow_with(&device.path(), limit, |bytes| resize(&device, bytes)).await;
+        }
+        let Some(device) = self.loop_device() else { return Ok(()) };
         self.grow_with(&device, limit, |bytes| {
             loop_device::raise_size_limit(&device, bytes)?;
             // Pages that reach beyond the old end were filled up with zeroes. FUSE drops a file's cache when it is opened.
@@ -102,8 +108,8 @@ impl VolumeDisk {
         .await
     }
 
-    /// Gives a device of the kernel's NBD driver the size of the volume. `limit` is the timeout.
-    pub(super) async fn grow_kernel_device(&self, device: &Path, limit: Duration) -> io::Result<()> {
+    /// Gives a device of `nbd-client` the size of the volume. `limit` is the timeout.
+    pub(super) async fn grow_nbd_client_device(&self, device: &Path, limit: Duration) -> io::Result<()> {
         let index = device.to_string_lossy().strip_prefix("/dev/nbd").and_then(|index| index.parse().ok());
         let index = index.ok_or(io::ErrorKind::InvalidInput)?;
         self.grow_with(device, limit, |bytes| nbd_device::set_size(index, bytes)).await
@@ -119,4 +125,14 @@ impl VolumeDisk {
         }
         if is_grown() { Ok(()) } else { Err(named(io::Error::other("it was set up with a fixed size"))) }
     }
+}
+
+fn resize(device: &KernelDevice, bytes: u64) -> io::Result<()> {
+    if device.front_end != FrontEnd::Ublk {
+        return device.nbd().resize(bytes);
+    }
+    device.ublk()?.resize(bytes).map_err(|error| match error.kind() {
+        io::ErrorKind::Unsupported => io::Error::other("a ublk device cannot grow before Linux 6.16"),
+        _ => error,
+    })
 }

@@ -1,13 +1,16 @@
-//! Lists and fails the local block devices of a daemon's volumes, without the daemon.
+//! Lists and fails the local block devices of a node, whichever front end and user they have. It needs no daemon.
 
-use std::fs;
-use std::path::Path;
-use std::time::Duration;
+use std::io;
+use std::path::{Path, PathBuf};
 
-use super::device::Device;
+use tokio::task::spawn_blocking;
+
+use super::device::nbd_client_device;
+use super::front_end::FrontEnd;
+use super::kernel_device::{KernelDevice, state_files};
 use super::loop_device;
 
-/// A local block device of a volume.
+/// A block device that presents a volume on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LocalDevice {
@@ -15,37 +18,51 @@ pub struct LocalDevice {
     pub resource: String,
     /// The volume's number.
     pub volume: u16,
-    /// The promotion under which the next daemon may take the device over. `None` if the device ends with the daemon.
+    /// The period as Primary to which the device belongs. `None` if the device cannot outlive the daemon.
     pub promotion_id: Option<u64>,
+    /// The kind of device.
+    pub front_end: FrontEnd,
+    /// The kernel's name for it, such as `/dev/ublkb0`.
+    pub path: PathBuf,
 }
 
-/// The devices that `attach-device` and the agents `disk` and `mount` have made. This does not access them.
+/// Returns the devices that exist in the kernel and have not been failed. It does not wait for any of them.
 #[must_use]
 pub fn local_devices(run_dir: &Path) -> Vec<LocalDevice> {
-    let files = ["devices/disks", "agents/disks"]
-        .into_iter()
-        .flat_map(|dir| fs::read_dir(run_dir.join(dir)))
-        .flatten()
-        .flatten();
-    let device = |file: fs::DirEntry| {
-        let name = file.file_name().into_string().ok()?;
-        let (resource, volume) = name.strip_suffix(".nbd").unwrap_or(&name).rsplit_once('.')?;
-        let volume = volume.parse().ok()?;
-        let has_kernel_device =
-            || Device::new(run_dir, resource, volume, Duration::ZERO).is_ok_and(|it| it.kernel_device().is_some());
-        let exists = loop_device::mount_point(&file.path()).is_some() || name.ends_with(".nbd") && has_kernel_device();
-        exists.then(|| LocalDevice { resource: resource.to_owned(), volume, promotion_id: None })
+    let served = KernelDevice::all(run_dir).into_iter().filter(KernelDevice::is_usable).map(|device| LocalDevice {
+        path: device.path(),
+        resource: device.target.resource,
+        volume: device.target.volume,
+        promotion_id: device.promotion_id,
+        front_end: device.front_end,
+    });
+    let of_clients = |extension, front_end, find: fn(&Path) -> Option<PathBuf>| {
+        state_files(run_dir, extension).filter_map(move |record| {
+            let file = record.with_extension("");
+            let (resource, volume) = file.file_name()?.to_str()?.rsplit_once('.')?;
+            let (resource, volume) = (resource.to_owned(), volume.parse().ok()?);
+            Some(LocalDevice { resource, volume, promotion_id: None, front_end, path: find(&file)? })
+        })
     };
-    files.filter_map(device).collect()
+    let loop_devices = of_clients("loop", FrontEnd::Fuse, loop_device::recorded);
+    served.chain(of_clients("nbd", FrontEnd::Nbd, nbd_client_device)).chain(loop_devices).collect()
 }
 
-/// Fails the requests of a resource's devices that wait for a daemon, except for those of the promotion `keep`.
+/// Fails the waiting and all later requests of a resource's devices that outlive a daemon, except those that belong to the
+/// promotion `keep`. Their records stay until they are detached.
 pub async fn fail_devices(run_dir: &Path, resource: &str, keep: Option<u64>) {
-    let is_waiting =
-        |device: &LocalDevice| device.resource == resource && device.promotion_id.is_some_and(|id| Some(id) != keep);
-    for LocalDevice { volume, .. } in local_devices(run_dir).into_iter().filter(is_waiting) {
-        if let Ok(device) = Device::new(run_dir, resource, volume, Duration::ZERO) {
-            let _ = device.detach().await;
+    for device in KernelDevice::all(run_dir) {
+        let is_kept = keep.is_some() && device.promotion_id == keep;
+        if device.target.resource == resource && !device.has_failed && !is_kept {
+            fail_device(device).await;
         }
+    }
+}
+
+/// Fails one device, and logs an error if that is not possible.
+pub async fn fail_device(mut device: KernelDevice) {
+    let path = device.path();
+    if let Err(error) = spawn_blocking(move || device.fail()).await.map_err(io::Error::other).flatten() {
+        tracing::error!("cannot stop {}, so its requests may wait: {error}", path.display());
     }
 }

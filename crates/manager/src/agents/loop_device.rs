@@ -20,11 +20,16 @@ pub(super) fn record(file: &Path, device: &Path) {
     let _ = identity(device).and_then(|identity| fs::write(record_path(file), identity));
 }
 
+/// Returns the loop device that the record of `file` names, if it is still set up. It does not access the file.
+pub(super) fn recorded(file: &Path) -> Option<PathBuf> {
+    let recorded = fs::read_to_string(record_path(file)).ok()?;
+    let device = PathBuf::from(recorded.split(' ').next()?);
+    (identity(&device).is_ok_and(|identity| identity == recorded) && backing_path(&device).is_some()).then_some(device)
+}
+
 /// Returns the loop device that is set up for `file`.
 pub(super) fn find(file: &Path) -> Option<PathBuf> {
-    let recorded = fs::read_to_string(record_path(file)).unwrap_or_default();
-    let device = PathBuf::from(recorded.split(' ').next().unwrap_or_default());
-    if identity(&device).is_ok_and(|identity| identity == recorded) && backing_path(&device).is_some() {
+    if let Some(device) = recorded(file) {
         return Some(device);
     }
     let file = mount_point(file)?;

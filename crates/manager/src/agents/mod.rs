@@ -16,10 +16,13 @@
 
 mod checks;
 pub(super) mod device;
+mod device_timeout;
 mod disk;
 mod export_size;
+mod front_end;
 mod growth;
 mod http;
+mod kernel_device;
 mod leftovers;
 mod local_devices;
 mod loop_device;
@@ -31,6 +34,7 @@ mod processes;
 mod remnants;
 mod script;
 mod systemd;
+mod volume_device;
 mod volume_mounts;
 
 use std::collections::BTreeSet;
@@ -40,14 +44,19 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+pub use device_timeout::{DEVICE_TIMEOUT, run_device_timeout, start_device_timeout};
+pub use export_size::{ExportInfo, describe_export, open_export};
+pub use front_end::{DEVICE_SOCKET, DeviceReply, DeviceRequest, DeviceTarget, FrontEnd};
 pub use growth::{GROW_DEVICES, grow_devices, run_grow_devices};
-pub use local_devices::{LocalDevice, fail_devices, local_devices};
+pub use kernel_device::KernelDevice;
+pub use local_devices::{LocalDevice, fail_device, fail_devices, local_devices};
 pub use processes::{IN_CGROUP, run_in_cgroup};
 use shimai_cluster::agent::metadata::AgentMetadataError;
 use shimai_cluster::agent::name::AgentNameError;
 use shimai_cluster::agent::tools::Invocation;
 use shimai_cluster::agent::{AgentCall, AgentClass, AgentMetadata, AgentName, AgentResult, Native, native};
 use shimai_cluster::status::code;
+pub use volume_device::flush_device;
 pub use volume_mounts::{mount_users, mounted_at};
 
 // The names that release 0.1.0 used.

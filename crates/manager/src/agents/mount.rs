@@ -18,13 +18,13 @@ use nix::sys::stat::{major, minor};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::AgentHost;
 use super::checks::write_marker;
 use super::disk::VolumeDisk;
 use super::mount_probe::probe;
 use super::mount_table::{MountEntry, mounts};
 use super::mount_users::{MountUser, users};
 use super::script::{plain_environment, run_for_result};
-use super::{AgentHost, TENURE};
 use shimai_cluster::agent::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
 
@@ -58,7 +58,7 @@ impl AgentHost {
         let marker = self.marker_path(&call.service);
         match (parameter("device"), parameter("volume")) {
             (Some(device), None) => run(call, device, &marker).await,
-            (None, Some(volume)) => match self.disk(volume, call.meta.get(TENURE)) {
+            (None, Some(volume)) => match self.disk_for(volume, call) {
                 Ok(disk) => run_on_disk(call, &disk, &marker).await,
                 Err(why) => why,
             },
@@ -75,8 +75,13 @@ async fn run_on_disk(call: &AgentCall, disk: &VolumeDisk, marker: &Path) -> Agen
     let started_at = Instant::now();
     let left = || call.timeout.saturating_sub(started_at.elapsed()).max(UNMOUNT_INTERVAL);
     let device = match call.operation.as_str() {
-        "start" => disk.attach(call.timeout).await,
+        "start" => disk.attach(None, call.timeout).await,
         "monitor" => disk.monitor(call.timeout).await,
+        // Unmounting would wait for a device that has no daemon.
+        "stop" => {
+            let device = disk.device().unwrap_or_default();
+            disk.fail_unless_served(call.timeout).await.map(|()| device)
+        }
         _ => Ok(disk.device().unwrap_or_default()),
     };
     let device = match device {

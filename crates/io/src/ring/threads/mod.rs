@@ -141,6 +141,7 @@ impl Threads {
             Call::Cancel(target) => self.cancel(|user_data| user_data == target),
             Call::CancelAll => self.cancel(|user_data| user_data & LINKED == 0),
             Call::Shutdown(how) => syscalls::shutdown(fd, how),
+            Call::Command { .. } => -libc::EOPNOTSUPP,
             Call::Nop => 0,
         };
         self.results.push((user_data, result));

@@ -21,6 +21,7 @@ pub(super) fn of_call(target: Target, call: Call) -> Entry {
         Call::Cancel(user_data) => opcode::AsyncCancel::new(user_data).build(),
         Call::CancelAll => opcode::AsyncCancel2::new(CancelBuilder::any()).build(),
         Call::Close(number) => opcode::Close::new(Fd(number)).build(),
+        Call::Command { opcode, data } => opcode::UringCmd16::new(fd, opcode).cmd(data).build(),
         Call::Nop => return opcode::Nop::new().build(),
     };
     entry.flags(target.flags)

@@ -1,0 +1,207 @@
+//! Attaches, checks and detaches the block device of a volume, with whichever front end it has.
+//!
+//! The daemon creates ublk and NBD devices. All else works without it, from the device's record. I/O on a device that no
+//! daemon serves would wait and could not be killed, so such a device is failed and never read or flushed.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::disk::{POLL_INTERVAL, VolumeDisk, is_free};
+use super::front_end::{DeviceReply, DeviceRequest, DeviceTarget, FrontEnd, ask};
+use super::kernel_device::{EXTENSION, KernelDevice};
+use super::local_devices::fail_device;
+use super::script::{plain_environment, run_for_result};
+use shimai_cluster::agent::AgentResult;
+use shimai_cluster::status::code;
+
+/// How long an attach waits for the first read from a new device.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The outcome of asking the daemon for a device.
+pub(super) enum Attached {
+    Device(PathBuf),
+    /// The caller must create a device of this front end, which is not ublk.
+    Declined(FrontEnd),
+}
+
+impl VolumeDisk {
+    /// The block device, if there is one.
+    pub(super) fn device(&self) -> Option<PathBuf> {
+        self.kernel_device().map_or_else(|| self.loop_device(), |it| it.is_usable().then(|| it.path()))
+    }
+
+    /// Attaches the volume unless it has a working device, and returns the device. The caller creates `link`.
+    pub(super) async fn attach(&self, link: Option<&Path>, limit: Duration) -> Result<PathBuf, AgentResult> {
+        let deadline = Instant::now() + limit;
+        match self.monitor(limit / 3).await {
+            Ok(device) => return Ok(device),
+            // Clean up anything left from a daemon that died.
+            Err(_) => self.detach(limit / 3).await?,
+        }
+        match self.request_device(link, time_left(deadline)).await? {
+            Attached::Device(device) => Ok(device),
+            Attached::Declined(FrontEnd::Nbd) => Err(no_nbd_driver()),
+            Attached::Declined(_) => self.attach_loop(time_left(deadline)).await,
+        }
+    }
+
+    /// Asks the daemon to choose the front end and to create the device.
+    pub(super) async fn request_device(&self, link: Option<&Path>, limit: Duration) -> Result<Attached, AgentResult> {
+        let (resource, export, link) = (self.resource.clone(), self.export.clone(), link.map(Path::to_owned));
+        let target = DeviceTarget { resource, volume: self.volume, export, link };
+        let request = DeviceRequest::Attach { record: self.record(), target, front_end: self.wanted_front_end()? };
+        match ask(&self.run_dir, &request, limit).await.map_err(|error| unanswered(&error))? {
+            Some(DeviceReply::Declined(front_end)) => Ok(Attached::Declined(front_end)),
+            Some(DeviceReply::Unavailable(why)) => Err(AgentResult::because(code::NOT_INSTALLED, why)),
+            Some(DeviceReply::Failed(why)) => Err(AgentResult::because(code::FAILED, why)),
+            Some(_) => {
+                // The first open of an NBD device reads the partition table and blocks all other opens meanwhile. A child
+                // process does it, so that no thread of the daemon can wait there. With suspended I/O the read times out.
+                let _ = self.monitor(limit.min(FIRST_READ_TIMEOUT)).await;
+                self.device().map(Attached::Device).ok_or_else(|| self.has_failed())
+            }
+            // A daemon of release 0.1.0 has no socket for these requests.
+            None => match self.wanted_front_end()? {
+                FrontEnd::Ublk => Err(AgentResult::because(
+                    code::FAILED,
+                    "cannot create a ublk device: shimaid is not running, or is too old; start the installed one",
+                )),
+                other => Ok(Attached::Declined(other)),
+            },
+        }
+    }
+
+    /// Checks that the device exists and the volume can be read, and returns the device. If the device waits for a daemon,
+    /// this waits too.
+    pub(super) async fn monitor(&self, limit: Duration) -> Result<PathBuf, AgentResult> {
+        let deadline = Instant::now() + limit;
+        while let Some(device) = self.kernel_device() {
+            if !device.is_usable() {
+                return Err(if device.has_failed { self.has_failed() } else { AgentResult::of(code::NOT_RUNNING) });
+            }
+            let path = device.path();
+            if self.is_served(&device, deadline).await? == Some(true) {
+                let input = format!("if={}", path.display());
+                let dd = ["dd", &input, "of=/dev/null", "bs=4096", "count=1", "iflag=direct"];
+                return match run_on_device(&dd, time_left(deadline)).await {
+                    AgentResult { code: Some(code::OK), .. } => Ok(path),
+                    AgentResult { code: Some(_), reason, .. } => {
+                        Err(AgentResult::because(code::FAILED, format!("the volume cannot be read: {reason}")))
+                    }
+                    timed_out => Err(timed_out),
+                };
+            }
+            if Instant::now() + POLL_INTERVAL >= deadline {
+                let text = format!("{} is waiting for a daemon; start shimaid, or detach the device", path.display());
+                return Err(AgentResult::because(code::FAILED, text));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.monitor_loop(limit).await
+    }
+
+    /// Fails the device if no daemon serves it, so that its users can be stopped. A running daemon gets a third of `limit`
+    /// to take it over.
+    pub(super) async fn fail_unless_served(&self, limit: Duration) -> Result<(), AgentResult> {
+        let started_at = Instant::now();
+        while let Some(device) = self.kernel_device().filter(KernelDevice::is_usable) {
+            match self.is_served(&device, started_at + limit).await? {
+                Some(true) => break,
+                Some(false) if started_at.elapsed() < limit / 3 => sleep(POLL_INTERVAL).await,
+                _ => {
+                    fail_device(device).await;
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the device. Fails if a working device stays in use, since the volume then cannot leave this node.
+    pub(super) async fn detach(&self, limit: Duration) -> Result<(), AgentResult> {
+        let deadline = Instant::now() + limit;
+        self.fail_unless_served(limit).await?;
+        if let Some(device) = self.kernel_device() {
+            let path = device.path();
+            if device.is_usable() {
+                wait_until_free(&path, time_left(deadline)).await?;
+                flush_device(&path, time_left(deadline) / 2).await;
+            }
+            // The daemon first fails the requests that it holds, for which the kernel would wait.
+            let released = ask(&self.run_dir, &DeviceRequest::Release(device.token), time_left(deadline)).await;
+            released.map_err(|error| unanswered(&error))?;
+            let removed = spawn_blocking(move || device.remove()).await.map_err(io::Error::other).flatten();
+            removed.map_err(|error| AgentResult::because(code::FAILED, format!("{}: {error}", path.display())))?;
+        }
+        self.detach_loop(time_left(deadline)).await
+    }
+
+    /// The record of the ublk or NBD device that the daemon has created, if there is one.
+    pub(super) fn kernel_device(&self) -> Option<KernelDevice> {
+        KernelDevice::read(&self.record())
+    }
+
+    /// Whether the daemon serves the device. `None` if there is no daemon.
+    async fn is_served(&self, device: &KernelDevice, deadline: Instant) -> Result<Option<bool>, AgentResult> {
+        let reply = ask(&self.run_dir, &DeviceRequest::IsServed(device.token), time_left(deadline)).await;
+        Ok(reply.map_err(|error| unanswered(&error))?.map(|reply| reply == DeviceReply::Served))
+    }
+
+    /// It is parsed only for a start, so that a mistyped value cannot make a stop fail.
+    fn wanted_front_end(&self) -> Result<FrontEnd, AgentResult> {
+        let parsed = self.front_end.as_deref().map_or(Ok(FrontEnd::Auto), str::parse);
+        parsed.map_err(|why| AgentResult::because(code::NOT_CONFIGURED, why))
+    }
+
+    fn record(&self) -> PathBuf {
+        format!("{}.{EXTENSION}", self.file.display()).into()
+    }
+
+    fn has_failed(&self) -> AgentResult {
+        let (resource, volume) = (&self.resource, self.volume);
+        let text = format!("the block device of {resource}/{volume} has failed; unmount it and attach it again");
+        AgentResult::because(code::FAILED, text)
+    }
+}
+
+/// Writes a served device's dirty pages, which are lost when the device is removed. It gives up after `limit`.
+pub async fn flush_device(device: &Path, limit: Duration) {
+    let flushed = run_on_device(&["sync", &device.to_string_lossy()], limit).await;
+    if flushed.code != Some(code::OK) {
+        tracing::warn!("cannot flush {} before it is removed: {}", device.display(), flushed.reason);
+    }
+}
+
+/// Waits until the device is neither mounted nor opened exclusively.
+pub(super) async fn wait_until_free(device: &Path, limit: Duration) -> Result<(), AgentResult> {
+    let freed = timeout(limit, async {
+        while !is_free(device.into()).await {
+            sleep(POLL_INTERVAL).await;
+        }
+    });
+    freed.await.map_err(|_| AgentResult::because(code::FAILED, format!("{} is still in use", device.display())))
+}
+
+pub(super) fn no_nbd_driver() -> AgentResult {
+    let text =
+        "cannot create an NBD device: this needs the kernel module nbd, and nbd-client unless shimaid runs as root";
+    AgentResult::because(code::NOT_INSTALLED, text)
+}
+
+/// Runs a program that does I/O on a device. Returns after `limit`, even if the program cannot be killed.
+async fn run_on_device(arguments: &[&str], limit: Duration) -> AgentResult {
+    let run = run_for_result(Path::new("/usr/bin/env"), arguments, plain_environment(), limit);
+    timeout(limit, run).await.unwrap_or_else(|_| AgentResult::none("the block device is not responding"))
+}
+
+fn unanswered(error: &io::Error) -> AgentResult {
+    AgentResult::because(code::FAILED, format!("cannot ask shimaid about the block device: {error}"))
+}
+
+fn time_left(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now()).max(POLL_INTERVAL)
+}

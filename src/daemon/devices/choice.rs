@@ -1,0 +1,90 @@
+//! Chooses the front end of a new device.
+
+use std::path::Path;
+
+use super::{STEP_TIMEOUT, blocking};
+use crate::io::capabilities::has_sys_admin;
+use crate::io::ublk::UblkSupport;
+use crate::manager::agents::{DeviceReply, FrontEnd};
+use crate::manager::program::run_line;
+
+/// The front ends that this daemon can create.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Drivers {
+    is_privileged: bool,
+    has_ublk: bool,
+    can_resize_ublk: bool,
+    has_nbd: bool,
+}
+
+impl Drivers {
+    /// Loads the drivers that matter for `wanted`. ublk needs a resource that runs on io_uring.
+    pub(super) async fn probe(wanted: FrontEnd, has_io_uring: bool) -> Self {
+        let mut drivers = Self { is_privileged: has_sys_admin(), ..Self::default() };
+        let matters = |front_end| drivers.is_privileged && [front_end, FrontEnd::Auto].contains(&wanted);
+        let (ublk_matters, nbd_matters) = (matters(FrontEnd::Ublk) && has_io_uring, matters(FrontEnd::Nbd));
+        if ublk_matters
+            && load("ublk_drv", "/dev/ublk-control").await
+            && let Ok(support) = blocking(UblkSupport::probe).await
+        {
+            (drivers.has_ublk, drivers.can_resize_ublk) = (true, support.can_resize);
+        }
+        drivers.has_nbd = nbd_matters && !drivers.can_resize_ublk && load("nbd", "/dev/nbd0").await;
+        drivers
+    }
+
+    /// Returns the front end that the daemon creates, or else the reply to the request.
+    pub(super) fn choose(self, wanted: FrontEnd) -> Result<FrontEnd, DeviceReply> {
+        match wanted {
+            FrontEnd::Auto if self.can_resize_ublk => Ok(FrontEnd::Ublk),
+            FrontEnd::Auto | FrontEnd::Nbd if self.has_nbd => Ok(FrontEnd::Nbd),
+            FrontEnd::Ublk if self.has_ublk => Ok(FrontEnd::Ublk),
+            FrontEnd::Ublk if self.is_privileged => Err(DeviceReply::Unavailable(
+                "cannot create a ublk device: this needs io_uring and the kernel module ublk_drv of Linux 6.12 or later; \
+                 choose another front end"
+                    .into(),
+            )),
+            FrontEnd::Ublk => Err(DeviceReply::Unavailable(
+                "cannot create a ublk device, because shimaid does not run as root; run `shimai run-as-root`".into(),
+            )),
+            other => Err(DeviceReply::Declined(other)),
+        }
+    }
+}
+
+/// Loads a kernel module unless its device file exists. Returns whether the file exists then; in a container it may not.
+async fn load(module: &str, device_file: &str) -> bool {
+    if !Path::new(device_file).exists() {
+        let _ = run_line(&format!("modprobe {module}"), Vec::new(), STEP_TIMEOUT).await;
+    }
+    Path::new(device_file).exists()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn auto_takes_ublk_only_where_it_can_resize() {
+        use FrontEnd::{Auto, Fuse, Nbd, Ublk};
+        let without_drivers = Drivers { is_privileged: true, ..Drivers::default() };
+        let linux_6_1 = Drivers { has_nbd: true, ..without_drivers };
+        let linux_6_12 = Drivers { has_ublk: true, ..linux_6_1 };
+        let linux_6_16 = Drivers { can_resize_ublk: true, ..linux_6_12 };
+        for (drivers, wanted, expected) in [
+            (linux_6_16, Auto, Ok(Ublk)),
+            (linux_6_16, Nbd, Ok(Nbd)),
+            (linux_6_16, Fuse, Err(DeviceReply::Declined(Fuse))),
+            (linux_6_12, Auto, Ok(Nbd)),
+            (linux_6_12, Ublk, Ok(Ublk)),
+            (linux_6_1, Auto, Ok(Nbd)),
+            (without_drivers, Auto, Err(DeviceReply::Declined(Auto))),
+            (Drivers::default(), Nbd, Err(DeviceReply::Declined(Nbd))),
+        ] {
+            assert_eq!(drivers.choose(wanted), expected, "{drivers:?}, {wanted}");
+        }
+        for (drivers, advice) in [(linux_6_1, "ublk_drv"), (Drivers::default(), "run-as-root")] {
+            assert!(matches!(drivers.choose(Ublk), Err(DeviceReply::Unavailable(why)) if why.contains(advice)));
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Creates the ublk and NBD devices of this node's volumes, and connects those that a previous daemon has left.
+//!
+//! ```text
+//!   attach ──► served ──its connection ends, or it is released──► failed
+//!               │  ▲                                                ▲
+//!    the daemon │  │ take_over                                      │ the timeout passes, or
+//!    exits      ▼  │                                                │ another node may have written
+//!              waiting ─────────────────────────────────────────────┘
+//! ```
+//!
+//! Invariant: a device that waits has no daemon, or its daemon has not decided yet. So every served device has a task that
+//! fails it when its connection ends, and a process that fails it if the daemon dies and none follows.
+//!
+//! Not here: whether a device may continue (`replica`), its requests (`engine`), its record and its users (`manager::agents`).
+
+mod choice;
+mod nbd;
+mod requests;
+mod ublk;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::process::Child;
+use tokio::sync::watch;
+
+pub(super) use self::requests::listen;
+use super::node::Node;
+use super::running::RunningResource;
+use crate::io::random::random_u64;
+use crate::manager::agents::{FrontEnd, KernelDevice, fail_device, flush_device, start_device_timeout};
+use crate::manager::program::run_line;
+
+/// The timeout for a step that takes a moment unless a resource hangs.
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The daemon's settings for devices, and the devices that it serves.
+#[derive(Debug, Default)]
+pub(super) struct Devices {
+    /// The random id of this daemon in the devices' records.
+    daemon: u64,
+    /// What `auto` in a request stands for.
+    front_end: FrontEnd,
+    /// How long devices wait after the daemon's death.
+    timeout: Duration,
+    /// For each device by token, the channel that asks its task to release it. The task closes it when it ends.
+    served: Mutex<BTreeMap<u64, watch::Sender<bool>>>,
+    timeout_process: Mutex<Option<Child>>,
+    /// Whether the devices are left waiting when their connections end.
+    is_kept: Arc<AtomicBool>,
+}
+
+/// The link between a device and its resource.
+enum Connection {
+    Ublk(ublk::Connection),
+    Nbd(nbd::Connection),
+}
+
+impl Devices {
+    pub(super) fn new(front_end: FrontEnd, timeout: Duration) -> io::Result<Self> {
+        Ok(Self { daemon: random_u64()?, front_end, timeout, ..Self::default() })
+    }
+
+    /// Makes the devices wait for the next daemon when their connections end, instead of failing.
+    pub(super) fn keep_for_successor(&self) {
+        self.is_kept.store(true, Ordering::SeqCst);
+    }
+
+    fn served(&self) -> MutexGuard<'_, BTreeMap<u64, watch::Sender<bool>>> {
+        let mut served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
+        served.retain(|_, release| !release.is_closed());
+        served
+    }
+
+    fn is_served(&self, token: u64) -> bool {
+        self.served().contains_key(&token) && !self.is_kept.load(Ordering::SeqCst)
+    }
+
+    /// Fails a device if it is served, and waits until that is done.
+    async fn release(&self, token: u64) {
+        let Some(release) = self.served().get(&token).cloned() else { return };
+        release.send_replace(true);
+        release.closed().await;
+    }
+
+    /// Starts the task that fails the device when its connection ends.
+    fn supervise(&self, device: KernelDevice, mut connection: Connection) {
+        let (release, mut released) = watch::channel(false);
+        self.served().insert(device.token, release);
+        let is_kept = Arc::clone(&self.is_kept);
+        tokio::spawn(async move {
+            let (resource, path) = (device.target.resource.clone(), device.path());
+            tokio::select! {
+                Ok(()) = released.changed() => tracing::info!(resource, "removing the block device {}", path.display()),
+                reason = connection.ended() => {
+                    if is_kept.load(Ordering::SeqCst) {
+                        return;
+                    }
+                    tracing::warn!(resource, "failing the block device {}: {reason}", path.display());
+                }
+            }
+            drop(connection);
+            fail_device(device).await;
+        });
+    }
+}
+
+impl Connection {
+    /// Returns the reason when the resource no longer serves the device.
+    async fn ended(&mut self) -> String {
+        match self {
+            Self::Ublk(connection) => connection.ended().await,
+            Self::Nbd(connection) => connection.ended().await,
+        }
+    }
+}
+
+/// Connects the waiting devices of a resource that belong to this promotion.
+pub(super) async fn take_over(node: &Node, running: &Arc<RunningResource>, promotion_id: u64) -> Result<(), String> {
+    let is_waiting = |device: &KernelDevice| {
+        (device.target.resource == running.name() && device.promotion_id == Some(promotion_id))
+            && device.is_usable()
+            && !node.devices.is_served(device.token)
+    };
+    for device in KernelDevice::all(node.run_dir()).into_iter().filter(is_waiting) {
+        let path = device.path();
+        let reconnected = reconnect(node, running, device).await;
+        reconnected.map_err(|error| format!("cannot connect {} again: {error}", path.display()))?;
+        tracing::info!(resource = running.name(), "the block device {} continues", path.display());
+    }
+    Ok(())
+}
+
+async fn reconnect(node: &Node, running: &Arc<RunningResource>, mut device: KernelDevice) -> io::Result<()> {
+    ensure_timeout_process(node)?;
+    let daemon = node.devices.daemon;
+    let device = blocking(move || device.update(|it| it.daemon = daemon).map(|()| device)).await?;
+    if device.has_failed {
+        return Err(io::Error::other("it has been failed"));
+    }
+    let connection = match device.front_end {
+        FrontEnd::Ublk => Connection::Ublk(ublk::recover(running, &device).await?),
+        _ => Connection::Nbd(nbd::reconnect(node, running, &device).await?),
+    };
+    node.devices.supervise(device, connection);
+    Ok(())
+}
+
+/// Flushes and fails all devices.
+pub(super) async fn shut_down(node: &Arc<Node>) {
+    let mut stopping = tokio::task::JoinSet::new();
+    for device in KernelDevice::all(node.run_dir()).into_iter().filter(|device| !device.has_failed) {
+        let node = Arc::clone(node);
+        stopping.spawn(async move {
+            if node.devices.is_served(device.token) {
+                flush_device(&device.path(), STEP_TIMEOUT).await;
+                node.devices.release(device.token).await;
+            } else {
+                fail_device(device).await;
+            }
+        });
+    }
+    stopping.join_all().await;
+}
+
+/// Starts the process that fails this daemon's devices after its death, unless it is running.
+fn ensure_timeout_process(node: &Node) -> io::Result<()> {
+    let Devices { daemon, timeout, timeout_process, .. } = &node.devices;
+    let mut process = timeout_process.lock().unwrap_or_else(PoisonError::into_inner);
+    if !process.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None))) {
+        *process = Some(start_device_timeout(node.run_dir(), *daemon, *timeout)?);
+    }
+    Ok(())
+}
+
+/// Writes settings of a device's request queue. The kernel first waits for the requests in flight, and a thread of the
+/// daemon that waited for them could not be killed. So a child process writes them.
+async fn configure_queue(device: &KernelDevice, settings: &[(&str, &str)]) {
+    let queue = format!("/sys/block/{}/queue", device.path().file_name().unwrap_or_default().display());
+    let writes: Vec<String> = settings.iter().map(|(name, value)| format!("echo {value} >{queue}/{name}")).collect();
+    let line = writes.join(" && ");
+    if !matches!(tokio::time::timeout(STEP_TIMEOUT, run_line(&line, Vec::new(), STEP_TIMEOUT)).await, Ok(Ok(_))) {
+        tracing::warn!("cannot configure {queue}, so the device may need 30 s to continue after a crash");
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}

@@ -1,0 +1,103 @@
+//! The server of the socket on which `attach-device` and the agents ask for devices.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+
+use super::choice::Drivers;
+use super::{Connection, STEP_TIMEOUT, blocking, ensure_timeout_process, nbd, ublk};
+use crate::daemon::node::Node;
+use crate::io::backend::Backend;
+use crate::io::unix;
+use crate::manager::agents::{
+    DEVICE_SOCKET, DeviceReply, DeviceRequest, DeviceTarget, FrontEnd, KernelDevice, describe_export,
+};
+
+/// The longest request: two paths and a few names.
+const REQUEST_BYTES_MAX: u64 = 16 << 10;
+/// How long to wait before accepting again when there are no descriptors left.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The socket's file, which is removed on drop.
+pub(in crate::daemon) struct SocketFile(PathBuf);
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// Binds the socket, and serves it until the daemon exits.
+pub(in crate::daemon) fn listen(node: Arc<Node>) -> anyhow::Result<SocketFile> {
+    let path = node.run_dir().join(DEVICE_SOCKET);
+    let listener = std::os::unix::net::UnixListener::from(unix::listener(&path)?);
+    listener.set_nonblocking(true)?;
+    let listener = UnixListener::from_std(listener)?;
+    tokio::spawn(async move {
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => drop(tokio::spawn(serve(Arc::clone(&node), stream))),
+                Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
+            }
+        }
+    });
+    Ok(SocketFile(path))
+}
+
+async fn serve(node: Arc<Node>, mut stream: UnixStream) -> io::Result<()> {
+    let mut line = String::new();
+    BufReader::new((&mut stream).take(REQUEST_BYTES_MAX)).read_line(&mut line).await?;
+    let reply = match serde_json::from_str(&line) {
+        Ok(DeviceRequest::Attach { record, target, front_end }) => attach(&node, record, target, front_end).await,
+        Ok(DeviceRequest::IsServed(token)) if node.devices.is_served(token) => DeviceReply::Served,
+        Ok(DeviceRequest::Release(token)) => {
+            node.devices.release(token).await;
+            DeviceReply::NotServed
+        }
+        Ok(_) => DeviceReply::NotServed,
+        Err(error) => DeviceReply::Failed(format!("cannot decode the request: {error}")),
+    };
+    stream.write_all((serde_json::to_string(&reply)? + "\n").as_bytes()).await
+}
+
+async fn attach(node: &Node, record: PathBuf, target: DeviceTarget, wanted: FrontEnd) -> DeviceReply {
+    let wanted = if wanted == FrontEnd::Auto { node.devices.front_end } else { wanted };
+    let has_io_uring = node.find(&target.resource).is_none_or(|running| running.io_backend() == Backend::Uring);
+    let front_end = match Drivers::probe(wanted, has_io_uring).await.choose(wanted) {
+        Ok(front_end) => front_end,
+        Err(reply) => return reply,
+    };
+    let (resource, volume) = (target.resource.clone(), target.volume);
+    match create(node, record, target, front_end).await {
+        Ok(()) => DeviceReply::Served,
+        Err(error) if front_end == FrontEnd::Nbd && error.kind() == io::ErrorKind::Unsupported => {
+            DeviceReply::Declined(wanted)
+        }
+        Err(error) => DeviceReply::Failed(format!("cannot create a block device for {resource}/{volume}: {error}")),
+    }
+}
+
+async fn create(node: &Node, record: PathBuf, target: DeviceTarget, front_end: FrontEnd) -> io::Result<()> {
+    let running = node.require(&target.resource).map_err(|error| io::Error::other(error.to_string()))?;
+    // A node that does not serve the volume refuses here, and says which node does.
+    let export = describe_export(&node.nbd_socket(&target.resource), &target.export, STEP_TIMEOUT).await?;
+    ensure_timeout_process(node)?;
+    let (promotion_id, daemon) = (running.promotion_id().await, node.devices.daemon);
+    let mut device = blocking(move || KernelDevice::create(record, target, front_end, promotion_id, daemon)).await?;
+    let connected = match front_end {
+        FrontEnd::Ublk => ublk::create(&running, &mut device, export).await.map(Connection::Ublk),
+        _ => nbd::create(node, &running, &mut device).await.map(Connection::Nbd),
+    };
+    match connected {
+        Ok(connection) => {
+            tracing::info!(resource = running.name(), "created the block device {}", device.path().display());
+            node.devices.supervise(device, connection);
+            Ok(())
+        }
+        Err(error) => blocking(move || device.remove()).await.and(Err(error)),
+    }
+}

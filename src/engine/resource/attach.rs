@@ -1,0 +1,111 @@
+//! Attaches a disk: a helper thread opens and locks its stores, and then the replica gets the command.
+
+use super::{ResourceLoop, StopPhase, checkpoints, stopping_refusal};
+use crate::control::refusal::ConfigurationRefusal;
+use crate::engine::disk::backing::OpenStores;
+use crate::engine::disk::diskless_reasons::DiskCommand;
+use crate::engine::disk::size_record;
+use crate::engine::handle::{Control, ReplyCallback};
+use crate::io::block_file::Punted;
+use crate::model::ids::CommandId;
+use crate::model::state::DiskState;
+use crate::replica::event::{Command, Event};
+use crate::replica::refusal::{Code, Refusal};
+
+impl ResourceLoop {
+    pub(super) fn begin_attach(&mut self, id: CommandId, volume: usize, force: bool, callback: ReplyCallback) {
+        let refuse = |code: ConfigurationRefusal, message: String| Refusal {
+            code: Code::Configuration(code),
+            sentence: message,
+            next: None,
+        };
+        let Some(paths) = self.spec.backing.get(volume).cloned().flatten() else {
+            return callback(Err(refuse(
+                ConfigurationRefusal::NoDisk,
+                format!("volume {volume} has no disk configured"),
+            )));
+        };
+        if !matches!(self.stopping, StopPhase::Running) {
+            return callback(Err(stopping_refusal()));
+        }
+        if let Some(how) = self.attach_conflict(volume) {
+            let code = ConfigurationRefusal::AlreadyAttached;
+            return callback(Err(refuse(code, format!("{}: {how}", paths.data.display()))));
+        }
+        let (direct, timeout, mailbox) = (self.spec.direct, self.spec.lock_patience, self.mailbox.clone());
+        let minor = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.minor);
+        let kept = self.spec.state_dir.as_ref().map(|directory| size_record::file(directory, minor));
+        let checkpoints = self.checkpoints_file(volume);
+        let inspect = self.store_inspector(volume, force);
+        let helper = std::thread::Builder::new().name("attach".to_owned()).spawn(move || {
+            let opened = OpenStores::open(&paths, direct, timeout).map(|opened| {
+                let remembered = kept.and_then(|kept| size_record::read(&kept, &paths.data));
+                Box::new(OpenStores {
+                    recorded_sizes: remembered,
+                    inspected: Some(Box::new(inspect(&opened))),
+                    checkpoints: checkpoints.as_deref().and_then(checkpoints::take_saved),
+                    ..opened
+                })
+            });
+            // If the resource has stopped in the meantime, the message is dropped, which closes the stores.
+            mailbox.send_blocking(Control::Opened { id, volume, opened });
+        });
+        match helper {
+            Ok(_) => {
+                self.opening[volume] = Some(id);
+                self.reasons.begin(id, volume, DiskCommand::Open);
+                self.callbacks.insert(id, callback);
+            }
+            Err(error) => callback(Err(refuse(
+                ConfigurationRefusal::OutOfMemory,
+                format!("cannot start a helper thread: {error}"),
+            ))),
+        }
+    }
+
+    /// Returns the reason why another attach of this volume is not possible now, if there is one.
+    fn attach_conflict(&self, volume: usize) -> Option<&'static str> {
+        match self.opening[volume] {
+            Some(id) if self.callbacks.contains_key(&id) => Some("is being opened for a pending attach"),
+            Some(_) => Some("is still being opened for an attach that was cancelled"),
+            None if !self.disks.has(volume) => None,
+            None => match self.resource.volume_facts(volume).disk {
+                DiskState::Failed => Some("is being detached"),
+                DiskState::Diskless | DiskState::Attaching => Some("is being attached"),
+                _ => Some("already attached"),
+            },
+        }
+    }
+
+    /// Cancels the volume's attach if its stores are still being opened. Returns false if there is no such attach.
+    pub(super) fn cancel_opening(&mut self, volume: usize) -> bool {
+        let Some(id) = self.opening.get(volume).copied().flatten().filter(|id| self.callbacks.contains_key(id)) else {
+            return false;
+        };
+        let (code, message) = (ConfigurationRefusal::Interrupted, "detached while it was being opened".to_owned());
+        self.on_command_result(id, Err(Refusal { code: Code::Configuration(code), sentence: message, next: None }));
+        true
+    }
+
+    pub(super) fn on_opened(&mut self, id: CommandId, volume: usize, opened: Result<Box<OpenStores>, Refusal>) {
+        self.opening[volume] = None;
+        let is_wanted = self.callbacks.contains_key(&id) && matches!(self.stopping, StopPhase::Running);
+        match opened {
+            Err(refusal) => self.on_command_result(id, Err(refusal)),
+            // The attach was cancelled in the meantime, so close the stores again.
+            Ok(_) if !is_wanted => drop(self.callbacks.remove(&id)),
+            Ok(mut opened) => {
+                self.events.push_back(Event::CheckpointsFound { volume, kept: opened.checkpoints.take() });
+                if !self.spec.settings.volumes[volume].disk_timeout.is_zero() {
+                    // The loop cannot enforce `disk-timeout` while it is blocked on the disk itself.
+                    opened.inline = Punted::None;
+                }
+                self.on_stores_opened(volume, &mut opened);
+                let facts = opened.facts();
+                self.disks.install(volume, *opened, &mut self.ring);
+                self.reasons.on_opened(id);
+                self.events.push_back(Event::Command { id, command: Command::Attach { volume, facts } });
+            }
+        }
+    }
+}

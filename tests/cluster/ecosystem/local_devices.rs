@@ -1,0 +1,93 @@
+//! Local block devices on the kernel's ublk and NBD drivers, with both daemons in one emulated machine.
+//!
+//! The steps are functions of `tests/tools/kernel/devices`. ublk runs on Linux 6.12, and NBD on Debian's default kernel.
+
+use super::image::Image;
+use super::machine::{Machine, Place};
+use super::{PREFIX, repo_path};
+use crate::harness::disks::make_sparse;
+use crate::harness::network::inside;
+use crate::harness::tools::run;
+use crate::network::Network;
+use tempfile::TempDir;
+
+/// A machine with a connected pair, whose devices have one front end.
+struct Guest {
+    machine: Machine,
+    front_end: &'static str,
+    _network: Network,
+    _dir: TempDir,
+}
+
+impl Guest {
+    fn boot(front_end: &'static str) -> Self {
+        let (network, dir) = (Network::new(0), TempDir::with_prefix(PREFIX).unwrap());
+        run(inside(&network.hub, "ip").args(["tuntap", "add", "tap0", "mode", "tap"]));
+        ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&dir.path().join(name), 64 << 20));
+        let image = if front_end == "ublk" { Image::with_ublk(&[]) } else { Image::build() };
+        let place = Place { namespace: network.hub.clone(), interface: "tap0".into(), address: "10.77.0.4/24".into() };
+        let machine = Machine::boot("delta", &image, dir.path(), place);
+        machine.put("/sbin/devices", &std::fs::read(repo_path("tests/tools/kernel/devices")).unwrap());
+        let guest = Self { machine, front_end, _network: network, _dir: dir };
+        guest.step("set_up");
+        guest
+    }
+
+    /// Runs a function of the script. It is killed before the machine's own timeout, so that the logs can be shown.
+    fn step(&self, step: &str) {
+        let command = format!("timeout -s KILL 150 devices {} {step} >/step.log 2>&1", self.front_end);
+        if self.machine.try_sh(&command).exit != 0 {
+            let logs = self.machine.sh("for log in /*.log; do echo \"--- $log\"; tail -n 25 $log; done");
+            panic!("{step} has failed on {}:\n{logs}\n{}", self.front_end, self.machine.log_tail());
+        }
+    }
+
+    fn serves_grows_and_fails(&self, grown_mib: u32) {
+        self.step("requests");
+        self.step("failures");
+        self.step(&format!("growth {grown_mib}"));
+    }
+
+    fn survives_kills_and_an_upgrade(&self) {
+        let kills = std::env::var("SHIMAI_DEVICE_KILLS").map_or(2, |text| text.parse().expect("it is a number"));
+        self.step("begin_load");
+        (0..kills).for_each(|_: u32| self.step("kill_and_restart"));
+        self.step("upgrade");
+        self.step("check_load");
+        self.step("peer_promoted");
+    }
+}
+
+#[test]
+fn ublk_device_serves_requests_and_fails_them_when_no_daemon_follows() {
+    let guest = Guest::boot("ublk");
+    let release = guest.machine.sh("uname -r");
+    let version: Vec<u32> = release.split('.').take(2).map(|number| number.parse().unwrap()).collect();
+    guest.serves_grows_and_fails(if version >= vec![6, 16] { 56 } else { 48 });
+}
+
+#[test]
+fn nbd_device_serves_requests_and_fails_them_when_no_daemon_follows() {
+    Guest::boot("nbd").serves_grows_and_fails(56);
+}
+
+#[test]
+fn ext4_on_ublk_survives_kills_and_an_upgrade_but_not_a_promotion_of_the_peer() {
+    Guest::boot("ublk").survives_kills_and_an_upgrade();
+}
+
+#[test]
+fn ext4_on_nbd_survives_kills_and_an_upgrade_but_not_a_promotion_of_the_peer() {
+    Guest::boot("nbd").survives_kills_and_an_upgrade();
+}
+
+/// Leases expire in an emulator that shares its processors with other tests, so only `cargo xtask full devices` runs this.
+#[test]
+fn managed_mount_survives_an_upgrade() {
+    for front_end in ["ublk", "nbd"] {
+        let guest = Guest::boot(front_end);
+        for step in ["form_cluster", "begin_managed_load", "upgrade", "check_managed_load"] {
+            guest.step(step);
+        }
+    }
+}
