@@ -1,7 +1,7 @@
 //! Keeps the resume record of a Primary current, and continues a promotion after a restart of the daemon.
 //!
 //! ```text
-//!  the old daemon:  Running ─▶ Paused ─▶ Demoted         (a planned replacement; a crash can end any stage)
+//!  the old daemon:  Running ─▶ Paused ─▶ Demoted ─▶ Closing   (a planned replacement; a crash can end any stage)
 //!  the new daemon:  Waiting ─┬─▶ Running, with the same promotion id
 //!                            └─▶ Running, without the record: the devices must fail
 //! ```
@@ -51,6 +51,8 @@ enum Stage {
     Paused,
     /// That demotion has happened.
     Demoted,
+    /// The resource is going down after that demotion, or is down.
+    Closing,
     /// The record is from the previous daemon.
     Waiting(Waiting),
 }
@@ -160,7 +162,7 @@ impl Resource {
         match (&resume.stage, self.role == Role::Primary) {
             (Stage::Running | Stage::Paused, true) => self.update_record(),
             (Stage::Running, false) if resume.record.is_some() => resume.set_record(None),
-            (Stage::Paused | Stage::Demoted, _) => self.settle_demoted(),
+            (Stage::Paused | Stage::Demoted | Stage::Closing, _) => self.settle_demoted(),
             (Stage::Running | Stage::Waiting(_), _) => {}
         }
     }
@@ -219,9 +221,10 @@ impl Resource {
 
     /// Removes the record of a paused resource if the promotion could not continue after all.
     fn settle_demoted(&mut self) {
-        self.commands.resume.stage = Stage::Demoted;
         // The demotion's superblock has flushed the data, so closing the disks cannot lose any.
-        let is_closing = self.going_down && self.commands.demoted.is_empty();
+        let is_closing = matches!(self.commands.resume.stage, Stage::Closing)
+            || self.going_down && self.commands.demoted.is_empty();
+        self.commands.resume.stage = if is_closing { Stage::Closing } else { Stage::Demoted };
         let is_intact = |volume: VolumeIndex| {
             (is_closing || self.volumes[volume].disk_state == DiskState::UpToDate) && self.check_views(volume).is_ok()
         };
