@@ -2,11 +2,12 @@
 //!
 //! ```text
 //!   a read:   read the enclosing sectors, then trim
-//!   a write:  wait for the volume's other writes ─► for each edge: read, patch, write ─► release the others, and write the middle
+//!   a write:  wait for overlapping writes ─► for each edge: read, patch, write ─► write the middle, and release the others
 //! ```
 //!
-//! Invariant: nothing else modifies the volume between the read of an edge (a partial sector) and the completion of its
-//! write. This is slow but rare. File systems and QEMU guests write whole sectors, which costs only a counter update.
+//! Invariants: nothing else modifies an edge (a partial sector) between its read and the completion of its write.
+//! Overlapping writes reach the replica in the order of their arrival. Writes to other sectors run at the same time,
+//! unless they arrived behind a write that waits.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -82,20 +83,46 @@ fn span(command: &CommandKind) -> Option<Range<u64>> {
     }
 }
 
-/// Serializes sub-sector writes with a volume's other writes. All of the volume's requests and replies pass through it.
+/// Serializes sub-sector writes with the writes that overlap them. All of a volume's requests and replies pass through
+/// it.
 #[derive(Debug, Default)]
 pub(in crate::engine) struct WriteSerializer {
-    /// The number of requests in the replica, other than reads.
-    running: usize,
-    /// The held requests with their edges, in order. Unless writes are paused, the first one has edges.
-    waiting: VecDeque<(Request, Vec<PartialSector>)>,
-    /// The replica operation in flight for the first waiting request's last edge.
-    step: Option<Step>,
+    /// The requests in the replica, other than reads and edges, with the sectors that they change.
+    running: BTreeMap<RequestId, Range<u64>>,
+    /// The writes whose edges are being patched. Each has one operation in the replica.
+    patching: BTreeMap<RequestId, (HeldWrite, Step)>,
+    /// The requests that have not started, in order.
+    waiting: VecDeque<HeldWrite>,
     read_trims: BTreeMap<RequestId, Range<usize>>,
     /// Whether all requests other than reads are held, for a snapshot.
     is_paused: bool,
 }
 
+/// A request other than a read that has not been passed to the replica.
+#[derive(Debug)]
+struct HeldWrite {
+    /// The request for the whole sectors.
+    request: Request,
+    /// The edges that are still to be written, the next one last.
+    edges: Vec<PartialSector>,
+    /// All sectors that the write changes. Empty for a flush.
+    sectors: Range<u64>,
+}
+
+impl HeldWrite {
+    fn new(request: Request, edges: Vec<PartialSector>) -> Self {
+        let middle = request.kind.range().map(|range| range.start.0..range.end().0).filter(|it| !it.is_empty());
+        let of_edges = edges.iter().map(|edge| edge.offset / SECTOR_BYTES).map(|sector| sector..sector + 1);
+        let sectors = of_edges.chain(middle).reduce(|all, part| all.start.min(part.start)..all.end.max(part.end));
+        Self { request, edges, sectors: sectors.unwrap_or_default() }
+    }
+
+    fn overlaps(&self, other: &Range<u64>) -> bool {
+        self.sectors.start < other.end && other.start < self.sectors.end
+    }
+}
+
+/// The replica operation in flight for an edge.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Read,
@@ -115,9 +142,9 @@ impl WriteSerializer {
                 self.read_trims.insert(request.id, wanted);
                 events.push_back(Event::Request(request));
             }
-            Some(UnalignedWork::PartialSectors(partial_sectors)) => self.waiting.push_back((request, partial_sectors)),
+            Some(UnalignedWork::PartialSectors(edges)) => self.waiting.push_back(HeldWrite::new(request, edges)),
             None if matches!(request.kind, RequestKind::Read(_)) => events.push_back(Event::Request(request)),
-            None => self.waiting.push_back((request, Vec::new())),
+            None => self.waiting.push_back(HeldWrite::new(request, Vec::new())),
         }
         self.advance(events);
     }
@@ -134,24 +161,26 @@ impl WriteSerializer {
             let Some(wanted) = self.read_trims.remove(&id) else { return Some(result) };
             return Some(result.map(|pieces| trim_read(pieces, wanted)));
         }
-        let reply = match (self.step.take(), result) {
+        let reply = match (self.patching.remove(&id), result) {
             (None, result) => {
-                self.running -= 1;
+                self.running.remove(&id);
                 Some(result)
             }
-            (Some(_), Err(error)) => self.waiting.pop_front().map(|_| Err(error)),
-            (Some(Step::Abandoned), Ok(_)) => self.waiting.pop_front().map(|_| Err(RequestError::NotPrimary)),
-            (Some(Step::Read), Ok(pieces)) => {
-                let (request, partial_sectors) = &mut self.waiting[0];
+            (Some(_), Err(error)) => Some(Err(error)),
+            (Some((_, Step::Abandoned)), Ok(_)) => Some(Err(RequestError::NotPrimary)),
+            (Some((mut write, Step::Read)), Ok(pieces)) => {
                 let (PartialSector { offset, bytes, fua }, mut sector) =
-                    (partial_sectors.pop().expect("the partial sector was read"), pieces.concat());
+                    (write.edges.pop().expect("the partial sector was read"), pieces.concat());
                 sector[(offset % SECTOR_BYTES) as usize..][..bytes.len()].copy_from_slice(&bytes);
                 let kind = RequestKind::Write { start: Sector(offset / SECTOR_BYTES), payload: sector.into(), fua };
-                events.push_back(Event::Request(Request { kind, ..*request }));
-                self.step = Some(Step::Write);
+                events.push_back(Event::Request(Request { kind, ..write.request }));
+                self.patching.insert(id, (write, Step::Write));
                 None
             }
-            (Some(Step::Write), Ok(_)) => None,
+            (Some((write, Step::Write)), Ok(_)) => {
+                self.continue_write(write, events);
+                None
+            }
         };
         self.advance(events);
         reply
@@ -160,8 +189,8 @@ impl WriteSerializer {
     /// Cancels the held requests at the end of a tenure, so that none runs in the next one. Returns the ids of those
     /// that the replica will not answer.
     pub(in crate::engine) fn abandon(&mut self) -> Vec<RequestId> {
-        self.step = self.step.map(|_| Step::Abandoned);
-        self.waiting.drain(usize::from(self.step.is_some())..).map(|(request, _)| request.id).collect()
+        self.patching.values_mut().for_each(|(_, step)| *step = Step::Abandoned);
+        self.waiting.drain(..).map(|write| write.request.id).collect()
     }
 
     /// Holds or releases the requests other than reads. Those in flight complete.
@@ -171,26 +200,35 @@ impl WriteSerializer {
     }
 
     pub(in crate::engine) fn has_writes_in_flight(&self) -> bool {
-        self.running > 0 || self.step.is_some()
+        !self.running.is_empty() || !self.patching.is_empty()
     }
 
+    /// Starts the waiting requests in order, up to the first that must wait.
     fn advance(&mut self, events: &mut VecDeque<Event>) {
-        while let Some((request, partial_sectors)) =
-            self.waiting.front().filter(|_| self.step.is_none() && !self.is_paused)
+        while self.waiting.front().is_some_and(|write| !self.must_wait(write))
+            && let Some(write) = self.waiting.pop_front()
         {
-            match partial_sectors.last() {
-                Some(_) if self.running > 0 => return,
-                Some(partial) => {
-                    let kind =
-                        RequestKind::Read(SectorRange { start: Sector(partial.offset / SECTOR_BYTES), sectors: 1 });
-                    events.push_back(Event::Request(Request { kind, ..*request }));
-                    self.step = Some(Step::Read);
-                }
-                None => {
-                    events.extend(self.waiting.pop_front().map(|(request, _)| Event::Request(request)));
-                    self.running += 1;
-                }
-            }
+            self.continue_write(write, events);
+        }
+    }
+
+    /// The replica orders writes of whole sectors among themselves, so they wait only for edges.
+    fn must_wait(&self, write: &HeldWrite) -> bool {
+        self.is_paused
+            || self.patching.values().any(|(other, _)| write.overlaps(&other.sectors))
+            || !write.edges.is_empty() && self.running.values().any(|other| write.overlaps(other))
+    }
+
+    /// Reads the write's next edge or, after the last one, submits its whole sectors.
+    fn continue_write(&mut self, write: HeldWrite, events: &mut VecDeque<Event>) {
+        let id = write.request.id;
+        if let Some(edge) = write.edges.last() {
+            let kind = RequestKind::Read(SectorRange { start: Sector(edge.offset / SECTOR_BYTES), sectors: 1 });
+            events.push_back(Event::Request(Request { kind, ..write.request }));
+            self.patching.insert(id, (write, Step::Read));
+        } else {
+            self.running.insert(id, write.sectors);
+            events.push_back(Event::Request(write.request));
         }
     }
 }
@@ -249,6 +287,18 @@ mod tests {
         assert_eq!(serializer.abandon(), [RequestId(2)]);
         let reply = serializer.on_reply(RequestId(1), false, Ok(vec![vec![0; 512].into()]), &mut events);
         assert_eq!((reply, events.len()), (Some(Err(RequestError::NotPrimary)), 1));
+    }
+
+    #[test]
+    fn only_writes_that_share_a_sector_wait_for_an_edge() {
+        let (mut serializer, mut events) = (WriteSerializer::default(), VecDeque::new());
+        for (id, (offset, bytes)) in (0..).map(RequestId).zip([(1024, 512), (1, 1), (513, 1), (2048, 512), (0, 512)]) {
+            let mut command = CommandKind::Trim { offset, bytes, fua: false };
+            let remainder = align(&mut command);
+            serializer.submit(Request { id, volume: 0, kind: request_kind(command).unwrap() }, remainder, &mut events);
+        }
+        let started = events.iter().filter_map(|it| if let Event::Request(it) = it { Some(it.id.0) } else { None });
+        assert_eq!(started.collect::<Vec<_>>(), [0, 1, 2, 3]);
     }
 
     #[test]
