@@ -4,7 +4,7 @@
 //! Outgoing data is encrypted one batch at a time, as the socket accepts it, so a long reply does not block the loop.
 
 use std::collections::VecDeque;
-use std::io::{self, BufRead, Write};
+use std::io::{self, BufRead, IoSlice, Write};
 
 use bytes::{BufMut, Bytes};
 use rustls::Connection;
@@ -16,6 +16,10 @@ use super::outbox::Outbox;
 
 /// The amount of data that is encrypted ahead of the socket: the batch in flight and the next one.
 const ENCRYPT_AHEAD_BYTES: usize = 2 << 20;
+
+/// The most plaintext in one TLS record, and the most that the supported cipher suites add to it.
+const RECORD_BYTES: usize = 16 << 10;
+const RECORD_OVERHEAD_BYTES: usize = 29;
 
 #[derive(Debug)]
 pub(super) struct TlsSession {
@@ -75,8 +79,14 @@ impl TlsSession {
         while socket.waiting_bytes() < ENCRYPT_AHEAD_BYTES
             && let Some(batch) = self.outbox.take_batch()
         {
-            // Concatenate the batch, or each header would become a separate TLS record.
-            self.connection.writer().write_all(&batch.concat())?;
+            // Write the batch in one call, or each header would become a separate TLS record.
+            let pieces: Vec<IoSlice<'_>> = batch.iter().map(|piece| IoSlice::new(piece)).collect();
+            let bytes: usize = batch.iter().map(Bytes::len).sum();
+            if self.connection.writer().write_vectored(&pieces)? < bytes {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            // A buffer that grows record by record is copied several times.
+            socket.tail().reserve(bytes + bytes.div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES);
             self.move_records(socket)?;
             self.batch_ends.push_back((socket.total(), self.outbox.on_sent()));
         }
