@@ -30,7 +30,7 @@ fn compare(
 }
 
 /// Starts a server and activates all its extents. The activity log's cost is measured separately.
-fn start_warm_server(setup: Setup<'_>) -> Result<Server> {
+pub(super) fn start_warm_server(setup: Setup<'_>) -> Result<Server> {
     let server = Server::shimai(setup)?;
     Load::WRITE.run_on(&server).map(|_| server)
 }

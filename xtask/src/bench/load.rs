@@ -23,6 +23,8 @@ pub(super) struct Load {
     pub(super) connections: u32,
     pub(super) range_bytes: u64,
     pub(super) seconds: u32,
+    /// The number of writes between two flushes, or 0 for no flushes.
+    pub(super) flush_every: u32,
 }
 
 #[derive(Default)]
@@ -35,8 +37,15 @@ pub(super) struct Sample {
 }
 
 impl Load {
-    pub(super) const WRITE: Self =
-        Self { kind: "randwrite", kib: 4, depth: 32, connections: 1, range_bytes: IMAGE_BYTES / 8 * 7, seconds: 1 };
+    pub(super) const WRITE: Self = Self {
+        kind: "randwrite",
+        kib: 4,
+        depth: 32,
+        connections: 1,
+        range_bytes: IMAGE_BYTES / 8 * 7,
+        seconds: 1,
+        flush_every: 0,
+    };
     pub(super) const READ: Self = Self { kind: "randread", ..Self::WRITE };
     pub(super) const LONG_WRITE: Self = Self { kind: "write", kib: 128, depth: 4, ..Self::WRITE };
     pub(super) const LONG_READ: Self = Self { kind: "read", kib: 1024, ..Self::LONG_WRITE };
@@ -56,10 +65,10 @@ impl Load {
     }
 
     fn run(self, server: &Server, shimai: &mut Command) -> Result<Sample> {
-        let Self { kind, kib, depth, connections, range_bytes, seconds } = self;
+        let Self { kind, kib, depth, connections, range_bytes, seconds, flush_every } = self;
         let arguments = format!(
             "--json --load {kind} --block-bytes {} --depth {depth} --connections {connections} \
-             --range-bytes {range_bytes} --seconds {seconds}",
+             --range-bytes {range_bytes} --seconds {seconds} --flush-every {flush_every}",
             kib << 10
         );
         server.settle()?;

@@ -9,6 +9,7 @@ pub(crate) mod comparisons;
 pub(crate) mod configuration;
 mod latency_floor;
 mod load;
+pub(crate) mod mirror;
 pub(crate) mod monitoring;
 pub(crate) mod scaling;
 mod servers;
