@@ -41,7 +41,6 @@ impl Resource {
             self.submit_write(write);
         } else {
             self.requests.writes[write].waiting_for_log = true;
-            self.close_epochs_for_log_slots(volume);
         }
     }
 

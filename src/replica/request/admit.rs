@@ -69,6 +69,7 @@ impl Resource {
 
     pub(in crate::replica) fn settle_blocked(&mut self, volume: VolumeIndex) {
         self.retransmit_writes(volume);
+        self.close_epochs_for_log_slots(volume);
         if !self.volumes[volume].requests.postponed.is_empty() && !self.must_postpone_writes(volume) {
             for write in std::mem::take(&mut self.volumes[volume].requests.postponed) {
                 self.resume_postponed(write);

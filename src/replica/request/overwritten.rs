@@ -1,4 +1,4 @@
-//! Prepares acknowledged writes that overlap each other for retransmission (`kept_writes`).
+//! Prepares acknowledged writes that overlap each other for retransmission (`kept_writes`, `retransmit`).
 //!
 //! The peer has acknowledged all of them, so sending the older write again would briefly undo the newer one there. Each
 //! write therefore gets the newest acknowledged data for its sectors. Without that, a short interruption of the link

@@ -53,7 +53,7 @@ impl Resource {
         let view = self.view(volume, peer);
         if view.replicates() {
             self.mark_unallocated(volume, peer, range);
-            let order = if self.may_send_unordered(peer) { DataFlags::UNORDERED } else { DataFlags::NONE };
+            let order = if self.may_send_unordered(volume, peer) { DataFlags::UNORDERED } else { DataFlags::NONE };
             self.send_write(write, volume, peer, order);
             return;
         }

@@ -22,7 +22,7 @@
 use std::time::Duration;
 
 use crate::model::mutants::Mutant;
-use crate::model::state::Role;
+use crate::model::state::{DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::framing::Features;
@@ -48,9 +48,11 @@ impl Resource {
             && self.has_feature(peer, Features::UNORDERED_WRITES)
     }
 
-    /// True if the next new write is sent as unordered.
-    pub(super) fn may_send_unordered(&self, peer: PeerIndex) -> bool {
+    /// True if the volume's next new write is sent as unordered. A write that only the peer gets is not: it is
+    /// retransmitted until it is confirmed, so the peer must confirm it before it acknowledges a later one.
+    pub(super) fn may_send_unordered(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.allows_unordered_writes(peer)
+            && self.volumes[volume].disk_state == DiskState::UpToDate
             && self.peers[peer].log.pages() < FULL_EPOCHS_MAX * self.epoch_pages_max(peer)
     }
 
@@ -68,9 +70,10 @@ impl Resource {
     }
 
     /// Closes the open epochs if they pin much of an activity log in which a write waits for a slot. The slots are then
-    /// free again before the rest run out.
+    /// free again before the rest run out. Called after each event.
     pub(super) fn close_epochs_for_log_slots(&mut self, volume: VolumeIndex) {
-        if self.volumes[volume].disk.as_ref().is_some_and(|disk| disk.log.is_half_pinned()) {
+        let log = self.volumes[volume].disk.as_ref().map(|disk| &disk.log);
+        if log.is_some_and(|log| log.waiting_count() > 0 && log.is_half_pinned()) {
             for peer in self.peers.indices() {
                 if self.allows_unordered_writes(peer) && !self.peers[peer].log.awaits_confirmation() {
                     self.close_epoch(peer);

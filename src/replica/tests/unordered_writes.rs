@@ -109,3 +109,25 @@ fn flush_waits_for_unordered_writes_after_a_change_to_protocol_a() {
     fixture.confirm(1);
     assert_eq!(fixture.replies.get(&flush), Some(&true));
 }
+
+#[test]
+fn primary_without_a_disk_sends_ordered_writes() {
+    let mut fixture = primary(|_| ());
+    fixture.lose_disk();
+    fixture.write(3, 1);
+    assert!(!is_last_write_unordered(&fixture));
+}
+
+#[test]
+fn overwritten_data_is_not_retransmitted_to_the_only_replica() {
+    let mut fixture = primary(|_| ());
+    let [_, new] = [(); 2].map(|()| {
+        let write = fixture.write(3, 1);
+        fixture.acknowledge();
+        write as u8
+    });
+    fixture.lose_disk();
+    fixture.close_from_peer();
+    fixture.complete_handshake(&NEWER);
+    assert_eq!(fixture.all_sent(data_of).iter().map(|data| data.payload[0]).collect::<Vec<_>>(), [new; 2]);
+}
