@@ -109,11 +109,7 @@ impl Resource {
         let are_unordered = self.peers[peer].log.has_unordered_writes();
         let writes = self.peers[peer].log.abandon();
         let writes = self.keep(peer, start, writes, are_unordered);
-        if are_unordered && writes.iter().any(|write| self.is_only_on_peer(*write, peer)) {
-            // The local disk has failed since they were sent, so `retransmit` sends them to the only replica.
-            let overlapping = self.overlapping_acknowledged(&writes);
-            self.update_overwritten(peer, &overlapping);
-        }
+        self.update_overwritten_on_only_replica(peer, &writes);
         self.abandon_writes(peer, writes);
     }
 

@@ -71,7 +71,8 @@ impl Resource {
     ) -> Vec<WriteKey> {
         let Some(start) = start.filter(|_| self.is_unchanged_since_loss(peer)) else { return writes };
         let overlapping = self.overlapping_acknowledged(&writes);
-        let is_safe = overlapping.is_empty() || are_unordered && self.update_overwritten(peer, &overlapping);
+        let is_safe = overlapping.is_empty()
+            || are_unordered && self.update_overwritten(peer, &overlapping).is_some_and(|too_long| too_long.is_empty());
         if !is_safe {
             return writes;
         }

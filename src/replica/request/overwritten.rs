@@ -5,14 +5,16 @@
 //! would need a resync whenever a block was written twice in one of the long epochs of `unordered_writes`.
 
 use std::collections::{BTreeMap, BTreeSet};
-
-use bytes::Bytes;
+use std::ops::Range;
 
 use super::{Content, Net};
 use crate::model::mutants::Mutant;
 use crate::model::units::SECTOR_BYTES;
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::wire::packet::REQUEST_BYTES_MAX;
+
+static ZERO_SECTOR: [u8; SECTOR_BYTES as usize] = [0; SECTOR_BYTES as usize];
 
 impl Resource {
     /// The acknowledged writes in the list that overlap another acknowledged one, in the list's order.
@@ -34,29 +36,60 @@ impl Resource {
         writes.iter().copied().filter(|key| overlapping.contains(key)).collect()
     }
 
-    /// Gives each of the `overlapping` writes, oldest first, the data of the newest one in every sector. Returns false
-    /// and changes nothing if one of them has no payload, or the peer has not written it.
-    pub(super) fn update_overwritten(&mut self, peer: PeerIndex, overlapping: &[WriteKey]) -> bool {
-        let payload_of = |key: &WriteKey| {
-            let write = &self.requests.writes[*key];
-            match &write.content {
-                Content::Data(payload) if write.net[peer] == Net::Written => Some(payload.clone()),
-                _ => None,
-            }
-        };
-        let Some(payloads) = overlapping.iter().map(payload_of).collect::<Option<Vec<Bytes>>>() else { return false };
-        if Mutant::RetransmitOverwrittenData.active() {
-            return true;
+    /// Gives each of the `overlapping` writes, oldest first, the data of the newest one in every sector. Returns the
+    /// writes of zeroes that are too long for that, and so must not be sent again. Returns `None` and changes nothing
+    /// if the peer has not written them all, as in protocols A and B, where it needs them in their order.
+    pub(super) fn update_overwritten(&mut self, peer: PeerIndex, overlapping: &[WriteKey]) -> Option<Vec<WriteKey>> {
+        if overlapping.iter().any(|key| self.requests.writes[*key].net[peer] != Net::Written) {
+            return None;
         }
-        let mut newest: BTreeMap<(VolumeIndex, u64), &[u8]> = BTreeMap::new();
-        for (key, payload) in overlapping.iter().zip(&payloads).rev() {
+        let contents: Vec<Content> = overlapping.iter().map(|key| self.requests.writes[*key].content.clone()).collect();
+        // What the newer writes have stored: data by sector, and ranges of zeroes, over which that data takes priority.
+        let mut newer_data: BTreeMap<(VolumeIndex, u64), &[u8]> = BTreeMap::new();
+        let mut newer_zeroes: Vec<(VolumeIndex, Range<u64>)> = Vec::new();
+        let mut too_long = Vec::new();
+        for (key, content) in overlapping.iter().zip(&contents).rev() {
             let write = &mut self.requests.writes[*key];
-            let mut updated = Vec::with_capacity(payload.len());
-            for (sector, own) in (write.range.start.0..).zip(payload.chunks(SECTOR_BYTES as usize)) {
-                updated.extend_from_slice(newest.entry((write.volume, sector)).or_insert(own));
+            let (volume, sectors) = (write.volume, write.range.start.0..write.range.end().0);
+            if let Content::Zeroes { .. } = content {
+                newer_zeroes.push((volume, sectors.clone()));
+                if newer_data.range((volume, sectors.start)..(volume, sectors.end)).next().is_none() {
+                    continue;
+                }
+                if write.range.bytes() > u64::from(REQUEST_BYTES_MAX) {
+                    too_long.push(*key);
+                    continue;
+                }
             }
-            write.content = Content::Data(updated.into());
+            let touches = |(of, zeroes): &&(VolumeIndex, Range<u64>)| {
+                *of == volume && zeroes.start < sectors.end && sectors.start < zeroes.end
+            };
+            let zeroes: Vec<_> = newer_zeroes.iter().filter(touches).collect();
+            let mut updated = Vec::with_capacity(write.range.bytes() as usize);
+            for (index, sector) in sectors.clone().enumerate() {
+                let own = match content {
+                    Content::Data(payload) if !zeroes.iter().any(|(_, zeroes)| zeroes.contains(&sector)) => {
+                        &payload[index * ZERO_SECTOR.len()..][..ZERO_SECTOR.len()]
+                    }
+                    _ => &ZERO_SECTOR[..],
+                };
+                updated.extend_from_slice(newer_data.entry((volume, sector)).or_insert(own));
+            }
+            if !Mutant::RetransmitOverwrittenData.active() {
+                write.content = Content::Data(updated.into());
+            }
         }
-        true
+        Some(too_long)
+    }
+
+    /// Prepares a lost peer's unconfirmed `writes` for `retransmit`, if the local disk has failed since they were sent.
+    /// One that would undo a newer write is reported as lost instead.
+    pub(super) fn update_overwritten_on_only_replica(&mut self, peer: PeerIndex, writes: &[WriteKey]) {
+        if writes.iter().any(|write| self.is_only_on_peer(*write, peer)) {
+            let overlapping = self.overlapping_acknowledged(writes);
+            for write in self.update_overwritten(peer, &overlapping).unwrap_or_default() {
+                self.on_peer_result(write, peer, Net::Lost);
+            }
+        }
     }
 }

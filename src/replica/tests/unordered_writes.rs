@@ -118,16 +118,56 @@ fn primary_without_a_disk_sends_ordered_writes() {
     assert!(!is_last_write_unordered(&fixture));
 }
 
-#[test]
-fn overwritten_data_is_not_retransmitted_to_the_only_replica() {
-    let mut fixture = primary(|_| ());
-    let [_, new] = [(); 2].map(|()| {
-        let write = fixture.write(3, 1);
-        fixture.acknowledge();
-        write as u8
-    });
+/// Has each request acknowledged, loses the disk and the link, and returns the node after it has reconnected.
+fn retransmitted(features: Features, requests: Vec<RequestKind>) -> Fixture {
+    let mut fixture = connected(features, |_| ());
+    fixture.promote();
+    for (id, kind) in (100..).map(RequestId).zip(requests) {
+        fixture.event(Event::Request(Request { id, volume: 0, kind }));
+        let ack = fixture.last_sent(|packet| match packet {
+            Packet::Data(it) => Some(BlockAck { sector: it.sector, block_id: it.block_id, ..ack(0, 1) }),
+            Packet::Zeroes(it) => Some(BlockAck { sector: it.sector, block_id: it.block_id, ..ack(0, 1) }),
+            _ => None,
+        });
+        fixture.peer_sends(Stream::Meta, &Packet::WriteAck(ack));
+    }
     fixture.lose_disk();
     fixture.close_from_peer();
     fixture.complete_handshake(&NEWER);
-    assert_eq!(fixture.all_sent(data_of).iter().map(|data| data.payload[0]).collect::<Vec<_>>(), [new; 2]);
+    fixture
+}
+
+fn data(block: u64, values: &[u8]) -> RequestKind {
+    let payload = values.iter().flat_map(|value| [*value; 4096]).collect();
+    RequestKind::Write { start: BlockIndex(block).sector(), payload, fua: false }
+}
+
+fn trim(block: u64, blocks: u64) -> RequestKind {
+    RequestKind::Trim {
+        range: SectorRange { start: BlockIndex(block).sector(), sectors: blocks * BLOCK_SECTORS },
+        fua: false,
+    }
+}
+
+/// The first byte of each block in each data packet.
+fn values_sent(fixture: &Fixture) -> Vec<Vec<u8>> {
+    fixture.all_sent(data_of).iter().map(|data| data.payload.iter().copied().step_by(4096).collect()).collect()
+}
+
+#[test]
+fn overwritten_data_and_zeroes_are_not_retransmitted_to_the_only_replica() {
+    for features in [Features::UNORDERED_WRITES, Features::NONE] {
+        let fixture = retransmitted(features, vec![data(0, &[1, 1, 1]), trim(1, 2), data(2, &[2])]);
+        assert_eq!(values_sent(&fixture), [vec![1, 0, 2], vec![0, 2], vec![2]]);
+    }
+}
+
+#[test]
+fn long_trim_that_would_undo_a_write_is_not_retransmitted_and_fails_the_next_flush() {
+    let mut fixture = retransmitted(Features::UNORDERED_WRITES, vec![trim(0, 512), data(2, &[2])]);
+    assert_eq!(values_sent(&fixture), [[2]]);
+    assert!(!fixture.sent.iter().any(|packet| matches!(packet, Packet::Zeroes(_))));
+    let flush = fixture.flush();
+    fixture.confirm(1);
+    assert_eq!(fixture.replies.get(&flush), Some(&false));
 }
