@@ -1,9 +1,10 @@
-//! Compares shimai on NBD with kernel DRBD, by what a fixed amount of work costs in one VM.
+//! Compares shimai on ublk and on NBD with kernel DRBD, by what a fixed amount of work costs in one VM.
 //!
 //! ```text
 //!   fio, or pgbench ─ PostgreSQL ─ ext4 ─┬─ local:   RAM disk
 //!                                        ├─ kernel:  DRBD ═══ DRBD             protocol C on the loopback
-//!                                        └─ nbd:     shimaid ═══ shimaid       interface, on RAM disks
+//!                                        ├─ nbd:     shimaid ═══ shimaid       interface, with a RAM disk
+//!                                        └─ ublk:    shimaid ═══ shimaid       for each node
 //! ```
 //!
 //! Run `cargo test --release --test interop -- --kernel-bench [WORD...]`. The words select workloads by name.
@@ -23,6 +24,7 @@ enum Target {
     Local,
     Kernel,
     Nbd,
+    Ublk,
 }
 
 impl Target {
@@ -32,6 +34,7 @@ impl Target {
             Self::Local => "local",
             Self::Kernel => "kernel",
             Self::Nbd => "nbd",
+            Self::Ublk => "ublk",
         }
     }
 
@@ -41,6 +44,7 @@ impl Target {
             Self::Local => "local disk",
             Self::Kernel => "kernel DRBD",
             Self::Nbd => "NBD",
+            Self::Ublk => "ublk",
         }
     }
 }
@@ -98,7 +102,7 @@ const WORKLOADS: &[Workload] = &[
 
 impl Workload {
     fn shimai_targets(&self) -> &'static [Target] {
-        &[Target::Nbd]
+        if self.work == Work::Resync { &[Target::Nbd] } else { &[Target::Ublk, Target::Nbd] }
     }
 
     /// Returns the arguments of the VM's script for one run.
