@@ -6,7 +6,8 @@
 //!                               settings: configuration ──► a resource's runtime settings
 //! ```
 //!
-//! A newly started daemon runs no resources: `up` starts one, and `--up` starts all. All state that matters is on disk,
+//! A newly started daemon runs no resources, except those that `resume` takes over: `up` starts one, and `--up` starts all.
+//! All state that matters is on disk,
 //! so the daemon can be stopped, killed and restarted at any time.
 //!
 //! Invariants: a lock file allows one daemon per run directory. The data path never waits for this module. Every

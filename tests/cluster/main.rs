@@ -17,6 +17,7 @@ mod commands;
 #[allow(dead_code, reason = "the kernel torture test uses the rest")]
 mod crash_rig;
 mod crashes;
+mod daemon_replacement;
 mod doc_cluster;
 mod drills;
 mod ecosystem;

@@ -13,6 +13,7 @@ mod bring_up;
 mod cluster_agents;
 mod configurations;
 mod crashes;
+mod daemon_replacement;
 mod database;
 mod demo;
 mod drbd_commands;

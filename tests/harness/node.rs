@@ -39,6 +39,8 @@ pub(crate) struct Node {
     /// Extra environment variables for the daemon.
     pub(crate) environment: Vec<(&'static str, String)>,
     daemon: Option<Child>,
+    /// The process that has replaced `daemon`. It is not a child of the test.
+    successor: Option<Pid>,
 }
 
 /// The exit code and output of a command.
@@ -61,7 +63,7 @@ impl Node {
             fs::create_dir_all(dir.join(below)).expect("the directory is writable");
         }
         let (daemon_arguments, environment) = (Vec::new(), Vec::new());
-        Self { name, namespace, dir, disks, metadata, daemon_arguments, environment, daemon: None }
+        Self { name, namespace, dir, disks, metadata, daemon_arguments, environment, daemon: None, successor: None }
     }
 
     /// The node's own configuration file.
@@ -132,6 +134,17 @@ impl Node {
     /// Takes ownership of the daemon's process, for a test that stops it itself.
     pub(crate) fn take_daemon(&mut self) -> Child {
         self.daemon.take().expect("the daemon runs")
+    }
+
+    /// Runs `replace-daemon`, and asserts that a new process has taken over. Afterwards the node can only be queried and dropped.
+    #[allow(dead_code, reason = "not every suite replaces daemons")]
+    pub(crate) fn replace_daemon(&mut self) {
+        let locker = |node: &Self| {
+            fs::read_to_string(node.run_dir().join("shimaid.lock")).ok()?.trim().parse().ok().map(Pid::from_raw)
+        };
+        let (before, result) = (locker(self), self.shimai(&["replace-daemon"]));
+        self.successor = locker(self).filter(|after| Some(*after) != before).or(self.successor);
+        assert!(result.out.contains("has taken over") && locker(self) != before, "{}{}", result.out, result.err);
     }
 
     /// Kills the daemon with SIGKILL, simulating a crash.
@@ -304,6 +317,9 @@ impl Drop for Node {
     fn drop(&mut self) {
         if let Some(mut daemon) = self.daemon.take() {
             kill(&mut daemon);
+        }
+        if let Some(successor) = self.successor {
+            let _ = signal(successor, Signal::SIGKILL);
         }
         self.wait_for_disk_release();
         Cgroup::clear_all_of(&self.run_dir());

@@ -239,6 +239,7 @@ impl Simulation {
                 describe_request(&expectation, &kind)
             )
         });
+        self.on_device_request(node, id, volume, &expectation);
         let facts = self.facts(node, volume);
         let good = facts.is_some_and(|facts| facts.is_in_sync());
         let outstanding = Outstanding {
@@ -281,6 +282,7 @@ impl Simulation {
             return;
         }
         self.client.replies += 1;
+        self.on_device_reply(node, id.0, &outstanding.expectation, result.is_ok());
         let process = self.nodes[node].process.as_mut();
         let result = match process.and_then(|process| process.connections.get_mut(&outstanding.volume)) {
             Some(connection) if connection.awaits(id.0) => connection.send_reply(id.0, result, &mut self.rng.nbd),

@@ -175,6 +175,7 @@ impl Simulation {
 
     fn end_process(&mut self, node: usize, power: bool) {
         self.store_known_generations(node);
+        self.pause_device(node, power);
         if let Some(process) = self.nodes[node].process.take() {
             self.orphan_timer(node, process.timer);
             self.drop_sockets(node, power);

@@ -122,6 +122,7 @@ impl Simulation {
         }
         if let Some((before, spans)) = ended.lost.filter(|_| device < self.volumes()) {
             self.invariants.losses += 1;
+            self.on_cache_lost(node, ended.incarnation == self.nodes[node].incarnation && self.is_up(node));
             // Under the cluster manager, the lost write may be retransmitted.
             self.note_lost(node, device, &before, spans, self.profile.is_managed && self.is_up(1 - node));
         }

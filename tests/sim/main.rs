@@ -6,6 +6,7 @@
 //! scenarios, script              scripted scenarios; faults from bytes
 //! simulation, host, links        event queue and simulated engine
 //! client (through nbd)           the applications
+//! device                         a block device that outlives the daemon
 //! operator                       admin commands; operator/advised follows `why`
 //! faults, corruption             injected faults
 //! disk, network, contents        device models
@@ -27,6 +28,7 @@ mod cluster;
 mod contents;
 mod corruption;
 mod crash_image;
+mod device;
 mod disk;
 mod disk_invariants;
 mod faults;

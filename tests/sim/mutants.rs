@@ -59,6 +59,11 @@ const REPLICA_MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::FlushConfirmsLaterEpochs, 500, unordered_writes),
     (Mutant::UnorderedWritesInEveryProtocol, 200, asynchronous_with_barrier_delay),
     (Mutant::FlushSkipsClosedEpochs, 200, unordered_writes),
+    (Mutant::ResumeWithoutPeer, 500, crate::device::contested),
+    (Mutant::ResumeAfterPeerWasPrimary, 2000, crate::device::contested),
+    (Mutant::ResumeAsResyncTarget, 500, crate::device::contested),
+    (Mutant::ResumeBeforePromotion, 50, crate::device::contested),
+    (Mutant::ResumeWithoutEveryWrite, 2000, crate::device::failing_disks),
 ];
 
 /// The mutants of the cluster manager, and of the replica under it.
@@ -96,6 +101,7 @@ const CLUSTER_MUTANTS: &[MutantCase<Cluster>] = &[
     (Mutant::ReplyAfterInSyncCopyRefused, 2000, |seed| with_faults(seed, "Pair(Detach):400,Pair(DiskDeath):2000")),
     (Mutant::NoRetransmitAfterReconnect, 500, Cluster::flapping),
     (Mutant::RetransmitOverwrittenData, 1000, |seed| Cluster::flapping(2 * seed + 1)),
+    (Mutant::ContinueTenureAfterOtherHolder, 500, Cluster::replacing),
 ];
 
 fn with_faults(seed: u64, faults: &str) -> Cluster {

@@ -631,7 +631,7 @@ impl Simulation {
     /// Promotes a node if none is Primary and nothing can be lost by it.
     fn ensure_primary(&mut self) {
         let busy = self.operator.loser.is_some() || self.client.paused || self.primary().is_some();
-        if busy || self.now < self.operator.last_promotion + 200 * MILLISECOND {
+        if busy || self.is_resuming() || self.now < self.operator.last_promotion + 200 * MILLISECOND {
             return;
         }
         if self.operator.first_promotion && !self.profile.starts_in_sync {

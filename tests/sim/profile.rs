@@ -174,6 +174,8 @@ pub(crate) struct Profile {
     pub(crate) different_disk: Option<(usize, u64)>,
     /// True if the pair starts in sync, and false if it starts with blank disks.
     pub(crate) starts_in_sync: bool,
+    /// True if each Primary has a local block device that outlives its daemon.
+    pub(crate) has_devices: bool,
     pub(crate) protocol: ReplicationProtocol,
     /// End of the phase with faults.
     pub(crate) horizon: u64,
@@ -406,6 +408,7 @@ impl Profile {
             follows_advice: false,
             both_disks_fail: false,
             is_managed: false,
+            has_devices: false,
             peer: draw_peer(volumes > 1, rng),
             volume: draw_volume(large, rng),
         };

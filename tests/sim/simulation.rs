@@ -223,6 +223,7 @@ pub(crate) struct Simulation {
     pub(crate) network: Network,
     pub(crate) filter: PacketFilter,
     pub(crate) client: Client,
+    pub(crate) devices: [crate::device::DeviceHost; 2],
     pub(crate) operator: Operator,
     pub(crate) oracle: Oracle,
     /// The read history of each volume.
@@ -264,6 +265,7 @@ impl Simulation {
             network: Network::new(profile.wire.clone()),
             filter: PacketFilter::new(profile.features),
             client: Client::new(volumes),
+            devices: Default::default(),
             operator: Operator::new(&profile),
             oracle: Oracle::new(volumes),
             histories: vec![History::default(); volumes],
@@ -458,6 +460,7 @@ impl Simulation {
             paused: None,
             connections: BTreeMap::new(),
         });
+        self.offer_resume_record(node);
         self.restore_known_generations(node);
         self.invariants.forget(node);
         self.operator.started(node);
@@ -507,6 +510,7 @@ impl Simulation {
         self.actions = actions;
         self.observe(node);
         self.arm_timer(node);
+        self.update_device(node);
     }
 
     /// Sends an admin command to a node and returns its ID, or `None` if the node is down. The reply comes later, or

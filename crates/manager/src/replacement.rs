@@ -27,7 +27,9 @@ impl Manager {
     /// The reason why it cannot.
     pub async fn check_replacement(&self) -> Result<(), String> {
         let (state, node) = (self.consensus.latest(), self.consensus.node());
-        if !*self.consensus.has_quorum().borrow() || state.joins_of(node, self.consensus.incarnation()).is_none() {
+        if !*self.consensus.has_quorum().borrow()
+            || !self.is_arbiter() && state.joins_of(node, self.consensus.incarnation()).is_none()
+        {
             return Err("this node has no quorum, or has not joined the cluster yet".into());
         }
         if let Some(other) = self.replaced_nodes().await?.first() {
@@ -63,6 +65,9 @@ impl Manager {
     /// # Errors
     /// That did not happen in time. The announcement is then withdrawn.
     pub async fn announce_replacement(&self) -> Result<(), String> {
+        if self.is_arbiter() {
+            return Ok(());
+        }
         self.begin_step(ReplacementStep::Announce);
         let announced = async {
             while !self.is_step_done().await || !self.is_replacement_known().await {
@@ -98,6 +103,15 @@ impl Manager {
         while !self.is_step_done().await {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// An arbiter never joins and runs nothing, so no member needs to wait for it.
+    fn is_arbiter(&self) -> bool {
+        self.consensus
+            .latest()
+            .members
+            .get(self.consensus.node())
+            .is_some_and(|member| member.kind == MemberKind::Arbiter)
     }
 
     async fn is_replacement_known(&self) -> bool {

@@ -42,6 +42,8 @@ pub(crate) enum Fault {
     Invalidate,
     /// A member's cluster store is restored from an old copy.
     RollBack,
+    /// An operator runs `replace-daemon`.
+    Replace,
 }
 
 const DEFAULT_FAULTS: [Fault; 20] = [
@@ -68,7 +70,8 @@ const DEFAULT_FAULTS: [Fault; 20] = [
 ];
 
 /// The faults that occur only in profiles that select them.
-const OPTIONAL_FAULTS: [Fault; 5] = [
+const OPTIONAL_FAULTS: [Fault; 6] = [
+    Fault::Replace,
     Fault::Force,
     Fault::Invalidate,
     Fault::Pair(profile::Fault::DiskFull),
@@ -174,10 +177,25 @@ impl Profile {
         let (mut profile, mut rng) = (Self::generate(seed), Rng::new(seed).fork(2));
         profile.faults.retain(|(fault, _)| *fault != Fault::Move);
         profile.faults.push((Fault::Move, 3 * SECOND));
-        for fault in OPTIONAL_FAULTS.into_iter().filter(|fault| ![Fault::Force, Fault::Invalidate].contains(fault)) {
+        for fault in OPTIONAL_FAULTS
+            .into_iter()
+            .filter(|fault| ![Fault::Force, Fault::Invalidate, Fault::Replace].contains(fault))
+        {
             profile.faults.extend(rng.chance(300).then(|| (fault, rng.spread(SECOND, 12 * SECOND))));
         }
         Self { triggered_faults: 8, grows: rng.chance(300).then(|| rng.spread(SECOND, 5 * SECOND)), ..profile }
+    }
+
+    /// Daemons with local block devices are replaced and killed, among other faults.
+    pub(crate) fn replacing(seed: u64) -> Self {
+        let others = [
+            "Move:3000,Lag:4000",
+            "PowerLoss:5000,Isolate:6000",
+            "Pause:5000,CutData:4000",
+            "Pair(Detach):5000,Exclude:6000",
+        ];
+        let faults = format!("Replace:1500,Kill:4000,{}", others[(seed >> 1 & 3) as usize]);
+        Self { triggered_faults: 2, ..Self::generate(seed).with_faults(&faults) }
     }
 
     /// Copies are invalidated while disks fail.
@@ -204,6 +222,7 @@ impl Profile {
             protocol: ReplicationProtocol::C,
             features: u32::MAX,
             is_managed: true,
+            has_devices: self.faults.iter().any(|(fault, _)| *fault == Fault::Replace),
             grows: self.grows.filter(|_| generated.external.is_none()),
             trigger_per_mille: 0,
             ..generated
@@ -295,6 +314,7 @@ pub(crate) fn inject(sim: &mut ClusterSimulation, fault: Fault) {
             sim.desired.promoted = Some(with_data);
             operator::submit_settings(sim);
         }
+        Fault::Replace => sim.replace_daemon(with_data),
         Fault::Force => operator::discard_data(sim, with_data),
         Fault::Invalidate => operator::invalidate_secondary(sim, with_data),
         Fault::Standby => {
@@ -344,6 +364,12 @@ pub(crate) fn repair(sim: &mut ClusterSimulation, repair: Repair) {
         Repair::Data { from } => sim.pair.network.blocked[from] = false,
         Repair::Resume(host) => sim.resume(host),
         Repair::Start(host) => sim.start(host),
+        Repair::Exit { host, start } if sim.hosts[host].starts == start && sim.hosts[host].process.is_some() => {
+            sim.kill(host, false);
+            let at = sim.now + sim.rng.spread(10 * MILLISECOND, 2 * SECOND) + sim.random_delay(10, 50 * SECOND);
+            sim.schedule(at, ScheduledEvent::Repair(Repair::Start(host)));
+        }
+        Repair::Exit { .. } => {}
         Repair::Unstandby => sim.desired.standby = None,
 
         Repair::Fence(request) => execute_fence(sim, request),

@@ -9,6 +9,7 @@
 //! invariants, history        the checks
 //! process, two_node          one daemon's state machines and I/O
 //! replica, address, fencing  what a daemon manages
+//! replacement                planned replacements of a daemon
 //! raft                       the model log
 //! clients                    applications
 //! ```
@@ -28,7 +29,11 @@ mod invariants;
 mod operator;
 mod process;
 mod raft;
+mod replacement;
 mod replica;
 pub(crate) mod runner;
 mod simulation;
 mod two_node;
+
+/// The sectors at the start of the volume that only the linearizability clients write.
+pub(crate) const CLIENT_SECTORS: u64 = clients::BLOCKS as u64 * crate::contents::BLOCK;

@@ -107,6 +107,7 @@ pub(crate) struct Process {
     pub(crate) clock: Instant,
     pub(crate) renewed_at: Instant,
     wake_at: Option<u64>,
+    pub(crate) handover: Option<super::replacement::Handover>,
 }
 
 impl Process {
@@ -114,6 +115,8 @@ impl Process {
         let mut store = std::mem::take(&mut sim.hosts[host].store);
         store.starts.push(incarnation);
         let (clock, node, replayed) = (sim.clock(host), NAMES[host].to_owned(), store.committed);
+        let controller =
+            Controller::new(node.clone(), incarnation, LeaseTiming::ORDINARY, !sim.hosts[host].has_run_agent);
         Self {
             host,
             incarnation,
@@ -122,12 +125,7 @@ impl Process {
             applied: 0,
             replayed,
             stalled_until: 0,
-            controller: Controller::new(
-                node.clone(),
-                incarnation,
-                LeaseTiming::ORDINARY,
-                !sim.hosts[host].has_run_agent,
-            ),
+            controller: sim.resumption(host).into_iter().fold(controller, Controller::with_resumption),
             needs_another_pass: true,
             has_quorum: false,
             address: None,
@@ -148,6 +146,7 @@ impl Process {
             clock,
             renewed_at: clock,
             wake_at: None,
+            handover: None,
         }
     }
 
@@ -193,6 +192,7 @@ impl Process {
         self.propose_again(sim);
         self.renew_address(sim);
         sim.continue_start(self.host);
+        self.continue_handover(sim);
     }
 
     /// On the leader, wipes a member with an untrusted store once it has lost its vote.

@@ -87,6 +87,7 @@ impl ClusterSimulation {
                 let former = self.hosts[host].replica.permit.replace(permit.clone());
                 if former.is_none_or(|former| (former.epoch, &former.counted) != (permit.epoch, &permit.counted)) {
                     self.note(|| format!("{}: {order:?}", NAMES[host]));
+                    self.check_tenure(host, permit);
                 }
             }
             Order::Acquaint(known) => self.hosts[host].replica.epochs[0] = (known.own.epoch, known.epoch),

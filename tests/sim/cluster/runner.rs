@@ -41,7 +41,7 @@ fn run_fault_phase(sim: &mut ClusterSimulation) {
     sim.check_history();
 }
 
-fn run_until_stable(sim: &mut ClusterSimulation, stable_time: u64) {
+pub(super) fn run_until_stable(sim: &mut ClusterSimulation, stable_time: u64) {
     let (deadline, mut since) = (sim.now + RECOVERY_TIMEOUT, sim.now);
     while sim.pair.failure.is_none() && sim.now <= since + stable_time {
         sim.run(SECOND / 4);
@@ -138,6 +138,11 @@ fn invariants_hold_when_an_operator_gives_data_up() {
 #[test]
 fn invariants_hold_when_copies_are_invalidated_while_disks_fail() {
     run_seeds("are_invalidated", Profile::invalidating, "copies invalidated");
+}
+
+#[test]
+fn invariants_hold_when_daemons_are_replaced() {
+    run_seeds("are_replaced", Profile::replacing, crate::device::TAKEOVERS);
 }
 
 #[test]

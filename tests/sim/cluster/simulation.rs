@@ -93,6 +93,11 @@ pub(crate) enum Repair {
     Resume(HostId),
     Start(HostId),
     Unstandby,
+    /// This incarnation has handed over, and its successor starts soon.
+    Exit {
+        host: HostId,
+        start: u64,
+    },
     /// The power switch executes a two-node fence request.
     Fence(FenceRequest),
 
@@ -119,6 +124,8 @@ pub(crate) struct Host {
     pub(crate) off_until: u64,
     /// True if an agent has been called since power-on.
     pub(crate) has_run_agent: bool,
+    /// The deadline that a replaced daemon has left for its successor.
+    pub(crate) handover_deadline: Option<Instant>,
     /// The host's mark on the quorum disk, and the completion time of its last write.
     mark: (Option<QuorumMark>, u64),
     /// The time until which the kernel keeps the virtual IP.
@@ -319,6 +326,7 @@ impl ClusterSimulation {
     /// Kills a daemon. I/O already submitted to the kernel continues unless power is lost.
     pub(crate) fn kill(&mut self, host: HostId, is_power_lost: bool) {
         let Some(process) = self.hosts[host].process.take() else { return };
+        self.hosts[host].handover_deadline.take_if(|_| is_power_lost);
         self.note(|| format!("{}: the daemon is gone", NAMES[host]));
         self.set_clock_frozen(host, false);
         let state = &mut self.hosts[host];

@@ -21,7 +21,7 @@ use crate::effective;
 use crate::grants::HolderEvent;
 use crate::history::{Report, SHUTDOWN_ATTRIBUTE};
 use crate::self_stop::is_active;
-use crate::state::ClusterState;
+use crate::state::{ClusterState, MemberKind};
 use crate::status::{NodeStatus, code};
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
@@ -171,8 +171,12 @@ impl Controller {
             }
             Stage::Resuming(mut resuming) => {
                 let is_done = self.resume(&mut resuming);
-                self.succession.stage = if is_done { Stage::Done(false) } else { Stage::Resuming(resuming) };
-                if is_done {
+                // An attribute would give an arbiter a node status.
+                let has_status = self.state.status.nodes.contains_key(&self.node);
+                if !is_done {
+                    self.succession.stage = Stage::Resuming(resuming);
+                } else if has_status {
+                    self.succession.stage = Stage::Done(false);
                     self.finish_resuming();
                 }
             }
@@ -235,6 +239,9 @@ impl Controller {
         if resuming.phase == Phase::CatchingUp {
             if self.state.start_of(&self.node) != Some(self.incarnation) {
                 return false;
+            }
+            if self.state.members.get(&self.node).is_some_and(|member| member.kind == MemberKind::Arbiter) {
+                return true;
             }
             resuming.phase = Phase::Promoting;
             self.start_volumes(resuming);

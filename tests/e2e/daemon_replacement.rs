@@ -1,0 +1,52 @@
+//! Tests of `replace-daemon` without a cluster manager.
+
+use crate::harness::configuration::RESOURCE;
+use crate::harness::nbd::Nbd;
+use crate::harness::{Cluster, LONG, Options};
+use shimai::model::state::{ConnectionState, Role};
+
+#[test]
+fn replaced_daemons_keep_their_roles_and_data() {
+    let mut cluster = Cluster::with_primary(Options::default());
+    let mut client = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).unwrap();
+    client.write(0, &[7; 4096]).unwrap();
+    let generation = cluster.a.ok(&["get-gi", RESOURCE]);
+    for _ in 0..2 {
+        cluster.a.replace_daemon();
+        assert_eq!(cluster.a.status().role, Role::Primary);
+    }
+    assert_eq!(cluster.a.ok(&["get-gi", RESOURCE]), generation, "there was no resync");
+    cluster.b.replace_daemon();
+    assert_eq!(cluster.b.status().role, Role::Secondary);
+    let mut client = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).unwrap();
+    assert_eq!(client.read(0, 4096).unwrap()[..], [7; 4096]);
+    cluster.assert_in_sync_and_identical();
+}
+
+#[test]
+fn replacement_is_refused_while_the_peer_could_write_unnoticed() {
+    let mut cluster = Cluster::with_primary(Options::default());
+    assert!(cluster.a.ok(&["replace-daemon", "--dry-run"]).contains("can be replaced"));
+    cluster.b.kill9();
+    cluster.a.wait("the peer is gone", LONG, |status| status.peers[0].connection == ConnectionState::WfConnection);
+    let refusal = cluster.a.refused(&["replace-daemon"], 20);
+    assert!(refusal.contains("neither connected with a disk nor fenced"), "{refusal}");
+    cluster.a.ok(&["disconnect", RESOURCE]);
+    let refusal = cluster.a.refused(&["replace-daemon"], 20);
+    assert!(refusal.contains("StandAlone"), "{refusal}");
+    assert_eq!(cluster.a.status().role, Role::Primary);
+    cluster.a.assert_alive();
+}
+
+#[test]
+fn killed_primary_without_a_device_is_not_brought_up_again() {
+    let mut cluster = Cluster::with_primary(Options::default());
+    cluster.a.kill9();
+    cluster.a.wait_for_disk_release();
+    cluster.a.start();
+    assert_eq!(cluster.a.ok(&["wait-resume", RESOURCE]), "");
+    assert!(cluster.a.try_status().is_err(), "the resource is down");
+    cluster.a.up();
+    cluster.wait_in_sync();
+    assert_eq!(cluster.a.status().role, Role::Secondary);
+}
