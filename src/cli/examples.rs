@@ -76,6 +76,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("shimai map nbd://10.0.0.100:10809/data /dev/nbd0", "Use a volume through its virtual IP"),
     ("shimai attach-device data", "Create local block devices on the Primary"),
     ("shimai replace-daemon", "Start the upgraded daemon while its block devices pause"),
+    ("shimai wait-resume data", "Learn whether a block device has survived a restart of the daemon"),
     ("shimai top -1", "Print a health summary once"),
     ("shimai timeline -1 --since 2h", "Show the events of the last two hours"),
     ("shimai lint", "Check all resources and the cluster"),

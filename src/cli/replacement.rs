@@ -14,6 +14,9 @@ use crate::manager::agents::local_devices;
 /// How long `wait-resume` waits for a daemon that has crashed to be started again.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The timeout of a request that does not wait. It is short, because Pacemaker's agent sends one before each action.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn request(
@@ -56,7 +59,10 @@ pub(super) fn wait_resume(common: &Common, resource: Option<&str>) -> anyhow::Re
         devices.any(|device| device.promotion_id.is_some() && resource.is_none_or(|name| name == device.resource))
     };
     if !is_handover_pending(common) && !has_waiting_device() {
-        return Ok(0);
+        // Nothing is left to wait for, but a running daemon knows whether its takeover has failed.
+        let is_known = matches!(request(common, &[PROBE], Some(QUERY_TIMEOUT)), Ok(Ok(_)));
+        let failure = is_known.then(|| request(common, &words, Some(QUERY_TIMEOUT)).ok()?.err()).flatten();
+        return Ok(failure.map_or(0, exit_code));
     }
     match wait(common, &words, |waited| is_handover_pending(common) || waited < RESTART_TIMEOUT)? {
         Ok(true) => tell!("the new daemon has taken over"),

@@ -7,13 +7,13 @@
 //! Up to the reply, a failure leaves everything as it was. After it, a step that fails or takes too long is skipped, and the next
 //! daemon finds what a crash would leave.
 //!
-//! The successor is a new process and not an `exec`, because the kernel hands a ublk device on only after its server has exited. It is
-//! a child of this process, so it inherits the arguments, the environment, the limits and the cgroup.
+//! The successor is a new process and not an `exec`, because the kernel hands a ublk device on only after its server has exited. It
+//! descends from this process, so it inherits the arguments, the environment, the limits and the cgroup.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use super::server::ReplySink;
 use super::{member, operate};
 use crate::cluster::controller::REPLACEMENT_TIMEOUT;
 use crate::control::Response;
-use crate::control::replacement::{CHECK, PROBE, START, WAIT};
+use crate::control::replacement::{CHECK, HANDOVER_FILE, PROBE, START, WAIT};
 use crate::engine::ResumeRequest;
 use crate::io::clock;
 use crate::manager::agents::local_devices;
@@ -41,6 +41,9 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits for the end of standard input, which is this process's exit, and then runs the arguments under the same process id.
 const SUCCESSOR: &str = r#"read -r _; [ -z "$WATCHDOG_PID" ] || WATCHDOG_PID=$$; exec "$0" "$@" </dev/null"#;
+
+/// Runs the script `$0` with the other arguments in the background, and prints its process id.
+const DETACH: &str = r#"exec 3<&0; /bin/sh -c "$0" "$@" <&3 3<&- >&2 & echo $!"#;
 
 /// The state of this daemon's replacement.
 #[derive(Debug)]
@@ -189,17 +192,15 @@ async fn start(node: Arc<Node>) -> Result<(), RequestError> {
     let successor = prepare_successor(&node, program, deadline).await.inspect_err(|_| {
         manager.iter().for_each(|manager| manager.cancel_replacement());
     })?;
-    tracing::info!("replacing this daemon by {}, as process {}", program.display(), successor.id());
+    tracing::info!("replacing this daemon by {}, as process {}", program.display(), successor);
     // systemd then takes this process's exit for that of a worker, so the unit stays active and its dependents keep running.
-    let _ = sd_notify::notify(&[NotifyState::MainPid(successor.id())]);
-    // The successor's standard input must stay open until this process has exited.
-    std::mem::forget(successor);
+    let _ = sd_notify::notify(&[NotifyState::MainPid(successor)]);
     *certain = Some(deadline);
     node.shutdown_phase.send_replace(ShutdownPhase::Started);
     Ok(())
 }
 
-async fn prepare_successor(node: &Node, program: &Path, deadline: Instant) -> Result<Child, RequestError> {
+async fn prepare_successor(node: &Node, program: &Path, deadline: Instant) -> Result<u32, RequestError> {
     let mut resources = BTreeMap::new();
     for running in running_resources(node) {
         let name = running.name();
@@ -208,15 +209,31 @@ async fn prepare_successor(node: &Node, program: &Path, deadline: Instant) -> Re
         let configuration = node.resumptions.configuration_of(name).filter(|_| node.has_grants(name).is_none());
         resources.insert(name.to_owned(), HandedResource { configuration, is_primary });
     }
-    let system = |source| RequestError::System { action: "start the next daemon".into(), source };
-    let mut command = Command::new("/bin/sh");
-    command.args(["-c", SUCCESSOR]).arg(program).args(own_arguments()).stdin(Stdio::piped());
-    let mut successor = command.spawn().map_err(system)?;
-    if let Err(error) = Handover::new(deadline, resources).write(node.run_dir()) {
-        let _ = successor.kill().and_then(|()| successor.wait());
-        return Err(system(error));
+    // systemd has sent SIGTERM meanwhile, and would be left with a running successor.
+    if *node.shutdown_phase.borrow() != ShutdownPhase::NotRequested {
+        return Err(RequestError::ShuttingDown);
     }
-    Ok(successor)
+    let started = Handover::new(deadline, resources).write(node.run_dir()).and_then(|()| spawn_successor(program));
+    started.map_err(|source| {
+        let _ = std::fs::remove_file(node.run_dir().join(HANDOVER_FILE));
+        RequestError::System { action: "start the next daemon".into(), source }
+    })
+}
+
+/// Starts the process that becomes the next daemon, and returns its id. It is an orphan from the start, because systemd does not wait
+/// for a main process that was not its child when it learned of it.
+fn spawn_successor(program: &Path) -> std::io::Result<u32> {
+    let mut command = Command::new("/bin/sh");
+    command
+        .args(["-c", DETACH, SUCCESSOR])
+        .arg(program)
+        .args(own_arguments())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut shell = command.spawn()?;
+    // The successor's standard input must stay open until this process has exited.
+    std::mem::forget(shell.stdin.take());
+    String::from_utf8_lossy(&shell.wait_with_output()?.stdout).trim().parse().map_err(std::io::Error::other)
 }
 
 /// Ends this daemon's work so that the next one can continue it. A clean demotion saves the resync that follows a crash.

@@ -113,6 +113,10 @@ impl Resumptions {
         self.pending().for_manager.take()
     }
 
+    fn has_failed(&self, name: &str) -> bool {
+        matches!(self.progress.borrow().results.get(name), Some(Some(Err(_))))
+    }
+
     pub(super) fn is_running(&self) -> bool {
         self.progress.borrow().is_running
     }
@@ -250,6 +254,13 @@ pub(super) async fn wait(node: &Node, resource: Option<&str>) -> Result<bool, Re
         Some(name) => progress.results.get(name).is_none_or(Option::is_some),
         None => !progress.is_running,
     };
+    if let Some(running) = resource.and_then(|name| node.find(name)).filter(|_| !node.resumptions.is_running())
+        && node.resumptions.has_failed(running.name())
+        && running.promotion_id().await.is_some()
+    {
+        // The node has been promoted again since the failure.
+        node.resumptions.progress.send_modify(|progress| _ = progress.results.remove(running.name()));
+    }
     let mut progress = node.resumptions.progress.subscribe();
     let has_waited = !has_ended(&progress.borrow());
     let progress = progress.wait_for(has_ended).await.map_err(|_| RequestError::Interrupted)?;

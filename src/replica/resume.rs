@@ -81,7 +81,10 @@ pub(super) fn check_view(view: View) -> Result<(), ResumeRefusal> {
 /// Whether the peer's disk is known to have no newer data, given that `check_view` has never failed (conditions 1 and 4). A
 /// connected peer has ended its previous connection and compared its generations. A disk that is not attached was not compared.
 pub(super) fn is_peer_accounted_for(view: View, has_fencing: bool) -> bool {
-    let is_fenced = has_fencing && matches!(view.pdsk, DiskState::Inconsistent | DiskState::Outdated);
+    // A connection that is StandAlone may have been refused because of a split brain.
+    let is_fenced = has_fencing
+        && view.conn == ConnectionState::WfConnection
+        && matches!(view.pdsk, DiskState::Inconsistent | DiskState::Outdated);
     let is_compared = view.pdsk >= DiskState::Inconsistent && view.pdsk != DiskState::Unknown;
     if view.conn.is_connected() { is_compared } else { is_fenced || Mutant::ResumeWithoutPeer.active() }
 }
@@ -115,5 +118,6 @@ mod tests {
         assert!(check(C::WfConnection, D::Outdated, true));
         assert!(!check(C::WfConnection, D::Outdated, false) && !check(C::WfConnection, D::Unknown, true));
         assert!(!check(C::Connected, D::Diskless, true));
+        assert!(!check(C::StandAlone, D::Outdated, true) && !check(C::WfReportParams, D::Outdated, true));
     }
 }

@@ -25,7 +25,7 @@ fn replace_under_load(mut lab: Lab, sides: &[usize]) {
         assert!(lab.is_primary(0) && has_address(&lab), "{}", lab.summary());
         writer.wait_for(50, WAIT_TIMEOUT);
         lab.wait_in_sync();
-        lab.wait_for_output(0, "status", "Started on alpha");
+        lab.wait_for_output(0, "status", "Started alpha");
     }
     assert_eq!(tenure(&lab), before);
     for (old, log) in old_logs.iter().zip(logs(&lab)) {

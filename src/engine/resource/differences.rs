@@ -33,6 +33,7 @@ impl ResourceLoop {
         self.callbacks.insert(id, callback);
         let mut actions = Vec::new();
         self.resource.handle_difference_request(self.now, id, volume, request, &mut actions);
+        self.store_resume_record();
         actions.into_iter().for_each(|action| self.perform(action));
     }
 

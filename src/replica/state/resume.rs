@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::model::ids::CommandId;
 use crate::model::mutants::Mutant;
-use crate::model::state::{DiskState, Role};
+use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::time::{Instant, earlier};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
@@ -28,6 +28,9 @@ use crate::replica::settings::Fencing;
 
 /// The least time between two attempts of a waiting resource to promote itself.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// How long a fenced peer has to connect before it counts as absent. It may have been promoted by force, or have finished a resync.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The resume record, and what this daemon does about it.
 #[derive(Debug, Default)]
@@ -67,12 +70,16 @@ struct Waiting {
     /// When this resource may promote itself again.
     retry_at: Option<Instant>,
     has_promoted_itself: bool,
+    /// Since when this resource tries to connect, and whether that has lasted [`CONNECT_TIMEOUT`].
+    connecting: Option<(Instant, bool)>,
 }
 
 impl ResumeState {
     pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
         let Stage::Waiting(waiting) = &self.stage else { return None };
-        earlier(Some(waiting.deadline), waiting.retry_at)
+        let connect_timeout =
+            waiting.connecting.filter(|(_, is_over)| !is_over).map(|(since, _)| since + CONNECT_TIMEOUT);
+        earlier(earlier(Some(waiting.deadline), waiting.retry_at), connect_timeout)
     }
 
     fn set_record(&mut self, record: Option<ResumeRecord>) {
@@ -93,6 +100,7 @@ impl Resource {
             is_verified: unset,
             retry_at: None,
             has_promoted_itself: false,
+            connecting: None,
         };
         (self.commands.resume.stage, self.commands.resume.record) = (Stage::Waiting(waiting), Some(record));
     }
@@ -149,6 +157,12 @@ impl Resource {
     pub(in crate::replica) fn end_wait_for_command(&mut self, command: &Command) {
         if matches!(command, Command::Secondary | Command::StepDown | Command::Abdicate | Command::Down) {
             self.end_wait(Err(ResumeRefusal::Demoted));
+        }
+        // The replacement itself demotes with `StepDown`.
+        let resume = &mut self.commands.resume;
+        if matches!((command, &resume.stage), (Command::Secondary, Stage::Paused | Stage::Demoted | Stage::Closing)) {
+            resume.set_record(None);
+            resume.stage = Stage::Demoted;
         }
     }
 
@@ -222,8 +236,8 @@ impl Resource {
     /// Removes the record of a paused resource if the promotion could not continue after all.
     fn settle_demoted(&mut self) {
         // The demotion's superblock has flushed the data, so closing the disks cannot lose any.
-        let is_closing = matches!(self.commands.resume.stage, Stage::Closing)
-            || self.going_down && self.commands.demoted.is_empty();
+        let is_closing =
+            matches!(self.commands.resume.stage, Stage::Closing) || self.going_down && self.commands.demoted.is_empty();
         self.commands.resume.stage = if is_closing { Stage::Closing } else { Stage::Demoted };
         let is_intact = |volume: VolumeIndex| {
             (is_closing || self.volumes[volume].disk_state == DiskState::UpToDate) && self.check_views(volume).is_ok()
@@ -248,13 +262,22 @@ impl Resource {
         self.peers.indices().all(is_accounted_for)
     }
 
+    /// Whether a peer is not connected, and has not had [`CONNECT_TIMEOUT`] yet.
+    fn may_peer_still_connect(&mut self) -> bool {
+        let is_connecting = self.peers.iter().any(|peer| peer.conn == ConnectionState::WfConnection);
+        let Stage::Waiting(Waiting { connecting, .. }) = &mut self.commands.resume.stage else { return false };
+        let since = connecting.map(|(since, _)| since).or(is_connecting.then_some(self.out.now));
+        *connecting = since.map(|since| (since, self.out.now.since(since) >= CONNECT_TIMEOUT));
+        is_connecting && matches!(connecting, Some((_, false))) && !Mutant::ResumeWithoutPeer.active()
+    }
+
     #[cold]
     fn settle_wait(&mut self) {
         if let Err(refusal) = self.check_record().and_then(|()| self.check_disks()) {
             return self.end_wait(Err(refusal));
         }
         let is_managed = self.lease.gate().is_managed();
-        let is_unknown = !is_managed && !self.are_peers_accounted_for();
+        let is_unknown = !is_managed && (self.may_peer_still_connect() || !self.are_peers_accounted_for());
         let is_proven = self.are_disks_up_to_date() && !is_unknown && (!is_managed || self.held_grant().is_some());
         // The superblock of the promotion is written with a flush, which covers the previous daemon's writes (conditions 3 and 6).
         let is_primary = self.role == Role::Primary && self.commands.promotion.is_none();

@@ -7,6 +7,27 @@ use super::Scenario;
 use crate::profile::{MILLISECOND, Profile, SECOND};
 
 #[test]
+fn paused_promotion_continues_after_a_clean_down_unless_an_operator_demotes() {
+    for (demotion, continues) in [(Command::StepDown, true), (Command::Secondary, false)] {
+        let mut scenario = Scenario::serving(Profile { has_devices: true, ..Profile::plain(5, 4) });
+        scenario.write(0, 0, 8);
+        scenario.until_requests_done();
+        scenario.sim.close_volume(0);
+        scenario.sim.pause_device(0, false);
+        scenario.sim.nodes[0].process.iter_mut().for_each(|process| process.resource.pause_promotion());
+        for command in [demotion, Command::Down] {
+            scenario.command(0, command);
+            scenario.until_commands_done();
+        }
+        scenario.sim.kill(0, Some(u64::MAX / 8));
+        scenario.start(0);
+        scenario.run_for(5 * SECOND);
+        scenario.expect(scenario.sim.counts.contains_key(crate::device::TAKEOVERS) == continues, "the device's fate");
+        scenario.end();
+    }
+}
+
+#[test]
 fn first_sync() {
     let mut scenario = Scenario::begin(11, 6, false);
     scenario.until_connected(0);

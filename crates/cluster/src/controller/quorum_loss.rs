@@ -107,7 +107,7 @@ impl Controller {
         if self.membership.has_quorum {
             return self.on_quorum_regained(now);
         }
-        if self.membership.freezes {
+        if self.membership.freezes || self.succession.may_wait_for_quorum(now) {
             return self.self_stop_state.quorum_lost_at = None;
         }
         let is_finished = self.self_stop_state.work.as_ref().is_some_and(|(_, transition)| transition.end().is_some());

@@ -101,7 +101,9 @@ impl Replacement {
                     self.successor.iter_mut().for_each(|(_, claims)| claims.clear());
                 }
                 Ok(Notice::Resuming { daemon, is_planned, claims }) if latest == Some(daemon) => {
-                    if self.successor.replace((daemon, claims)).is_none_or(|(earlier, _)| earlier != daemon) {
+                    let is_lost = status.daemon == Some(daemon) && !status.is_member;
+                    if self.successor.replace((daemon, claims)).is_none_or(|(earlier, _)| earlier != daemon) && !is_lost
+                    {
                         self.window.get_or_insert(Window::open(now, is_planned));
                     }
                 }

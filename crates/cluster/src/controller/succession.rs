@@ -18,7 +18,7 @@ use super::replacement::{Notice, REPLACEMENT_ATTRIBUTE};
 use super::{Controller, LogLevel};
 use crate::agent::{AgentCall, AgentClass, AgentResult, Native};
 use crate::effective;
-use crate::grants::HolderEvent;
+use crate::grants::{HolderEvent, SELF_STOP_TIMEOUT};
 use crate::history::{Report, SHUTDOWN_ATTRIBUTE};
 use crate::self_stop::is_active;
 use crate::state::{ClusterState, MemberKind};
@@ -99,6 +99,12 @@ enum Phase {
 }
 
 impl Succession {
+    /// Whether a new daemon may delay its self-stop. The other members wait until after its deadline, which leaves time for the stop.
+    pub(super) fn may_wait_for_quorum(&self, now: Instant) -> bool {
+        let Stage::Resuming(resuming) = &self.stage else { return false };
+        resuming.resumption.is_planned && now + SELF_STOP_TIMEOUT < resuming.resumption.deadline
+    }
+
     pub(super) fn is_releasing(&self) -> bool {
         matches!(self.stage, Stage::Releasing)
     }
