@@ -67,7 +67,7 @@ const EXTENSIONS_SEEDS: u64 = 50_000;
 const PACKAGES: Step = function("packages", "Debian packages that the tests use", packages::install);
 
 const CLUSTER_TESTS: &[&str] =
-    &["test", "--locked", "--release", "--test", "cluster", "--", SKIP_UNITS, SKIP_WORKLOADS];
+    &["test", "--locked", "--release", "--test", "cluster", "--", SKIP_UNITS, SKIP_WORKLOADS, tiers::SKIP_DEVICES];
 
 /// The steps of `cargo xtask interop`.
 pub(crate) const INTEROP_ONLY: &[Step] = &[
@@ -196,7 +196,7 @@ pub(crate) const FULL: &[Step] = &[
                 "--",
                 SKIP_UNITS,
                 SKIP_WORKLOADS,
-                tiers::SKIP_MANAGED_DEVICES,
+                tiers::SKIP_DEVICES,
                 "--nocapture",
             ],
             environment: &[("SHIMAI_ECOSYSTEM_FULL", "1")],

@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 
 use crate::run::{Scope, with_defaults};
 use crate::steps::{cargo_release, output};
-use crate::tiers::{SKIP_MANAGED_DEVICES, SKIP_UNITS, SKIP_WORKLOADS};
+use crate::tiers::{SKIP_DEVICES, SKIP_UNITS, SKIP_WORKLOADS};
 
 /// A test target with a smoke set.
 pub(crate) struct Suite {
@@ -62,7 +62,7 @@ pub(crate) const INTEROP: Suite = Suite {
 /// These tests wait most of the time, so more of them run at once than there are cores.
 pub(crate) const CLUSTER: Suite = Suite {
     target: "cluster",
-    arguments: &[SKIP_UNITS, SKIP_WORKLOADS, SKIP_MANAGED_DEVICES],
+    arguments: &[SKIP_UNITS, SKIP_WORKLOADS, SKIP_DEVICES],
     environment: &[("RUST_TEST_THREADS", "6")],
     smoke: &[
         "crashes::all_die_at_once_and_nothing_is_lost",

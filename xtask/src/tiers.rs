@@ -43,8 +43,8 @@ const UNIT: &[&str] = &["test", "--locked", "--lib", "--features=system-tests"];
 pub(crate) const SKIP_UNITS: &str = "--skip=ecosystem::units::";
 /// Skips the workload tests, which would starve the others. `full workloads` runs them.
 pub(crate) const SKIP_WORKLOADS: &str = "--skip=ecosystem::workloads::";
-/// Skips the cluster in the emulated machine, whose leases would expire beside other tests. `full devices` runs it.
-pub(crate) const SKIP_MANAGED_DEVICES: &str = "--skip=ecosystem::local_devices::managed_";
+/// Skips the emulated tests of local devices, whose time limits would pass beside other tests. `full devices` runs them.
+pub(crate) const SKIP_DEVICES: &str = "--skip=ecosystem::local_devices::";
 
 const FMT: Step = cargo("fmt", "rustfmt", &["fmt", "--all", "--check"]);
 const MESSAGES: Step = function("messages", "po/ja.po has every message of the source, translated", messages::check);

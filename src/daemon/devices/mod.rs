@@ -156,7 +156,9 @@ pub(super) async fn shut_down(node: &Arc<Node>) {
         let node = Arc::clone(node);
         stopping.spawn(async move {
             if node.devices.is_served(device.token) {
-                flush_device(&device.path(), STEP_TIMEOUT).await;
+                if let Err(why) = flush_device(&device.path(), STEP_TIMEOUT).await {
+                    tracing::warn!("{}", why.reason);
+                }
                 node.devices.release(device.token).await;
             } else {
                 fail_device(device).await;

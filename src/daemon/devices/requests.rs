@@ -77,6 +77,14 @@ async fn attach(node: &Node, record: PathBuf, target: DeviceTarget, wanted: Fron
         Err(error) if front_end == FrontEnd::Nbd && error.kind() == io::ErrorKind::Unsupported => {
             DeviceReply::Declined(wanted)
         }
+        // In a container the driver's files can exist although it is out of reach.
+        Err(error)
+            if wanted == FrontEnd::Auto
+                && matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) =>
+        {
+            tracing::info!(resource, "cannot create a device with the front end {front_end}: {error}");
+            DeviceReply::Declined(wanted)
+        }
         Err(error) => DeviceReply::Failed(format!("cannot create a block device for {resource}/{volume}: {error}")),
     }
 }

@@ -81,7 +81,6 @@ fn ext4_on_nbd_survives_kills_and_an_upgrade_but_not_a_promotion_of_the_peer() {
     Guest::boot("nbd").survives_kills_and_an_upgrade();
 }
 
-/// Leases expire in an emulator that shares its processors with other tests, so only `cargo xtask full devices` runs this.
 #[test]
 fn managed_mount_survives_an_upgrade() {
     for front_end in ["ublk", "nbd"] {

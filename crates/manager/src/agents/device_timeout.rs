@@ -22,6 +22,8 @@ pub const DEVICE_TIMEOUT: &str = "device-timeout";
 
 /// How often the process checks whether another daemon has the devices.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often it checks for a daemon that cannot finish exiting.
+const ZOMBIE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts the process for the daemon with the id `daemon`. The time begins to run when the result is dropped.
 ///
@@ -46,8 +48,13 @@ pub fn run_device_timeout(mut arguments: impl Iterator<Item = OsString>) -> Exit
     // The name would be `exe`.
     let _ = nix::sys::prctl::set_name(c"device-timeout");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.and_then(|it| it.block_on(fail_after_timeout(run_dir.as_ref(), daemon, Duration::from_secs(seconds))))
-    {
+    let run = |runtime: tokio::runtime::Runtime| {
+        let result = runtime.block_on(fail_after_timeout(run_dir.as_ref(), daemon, Duration::from_secs(seconds)));
+        // A thread may still be reading standard input.
+        runtime.shutdown_background();
+        result
+    };
+    match runtime.and_then(run) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let _ = writeln!(io::stderr(), "shimaid: cannot stop the block devices: {error}");
@@ -58,7 +65,10 @@ pub fn run_device_timeout(mut arguments: impl Iterator<Item = OsString>) -> Exit
 
 async fn fail_after_timeout(run_dir: &Path, daemon: u64, limit: Duration) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink())).await??;
+    tokio::select! {
+        ended = spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink())) => drop(ended??),
+        () = parent_is_zombie() => {}
+    }
     let deadline = Instant::now() + limit;
     let waiting = || KernelDevice::all(run_dir).into_iter().filter(|it| it.daemon == daemon && !it.has_failed);
     while waiting().next().is_some() && Instant::now() < deadline {
@@ -79,4 +89,12 @@ async fn fail_after_timeout(run_dir: &Path, daemon: u64, limit: Duration) -> io:
     };
     let results: Vec<_> = waiting().map(fail).collect();
     results.into_iter().collect()
+}
+
+/// Completes when the daemon's main thread has exited. Another thread that waits for a device keeps the pipe open then.
+async fn parent_is_zombie() {
+    let status = format!("/proc/{}/status", nix::unistd::getppid());
+    while !std::fs::read_to_string(&status).is_ok_and(|text| text.contains("State:\tZ")) {
+        sleep(ZOMBIE_CHECK_INTERVAL).await;
+    }
 }

@@ -86,7 +86,10 @@ impl KernelDevice {
     pub fn is_usable(&self) -> bool {
         !self.has_failed
             && match self.front_end {
-                FrontEnd::Ublk => self.ublk().is_ok_and(UblkDevice::is_started),
+                // A driver that cannot be asked at the moment may still have the device.
+                FrontEnd::Ublk => {
+                    self.ublk().map_or_else(|error| error.kind() != io::ErrorKind::NotFound, UblkDevice::is_started)
+                }
                 _ => self.nbd().bytes().is_some(),
             }
     }

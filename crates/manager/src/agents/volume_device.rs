@@ -14,6 +14,7 @@ use super::disk::{POLL_INTERVAL, VolumeDisk, is_free};
 use super::front_end::{DeviceReply, DeviceRequest, DeviceTarget, FrontEnd, ask};
 use super::kernel_device::{EXTENSION, KernelDevice};
 use super::local_devices::fail_device;
+use super::mount_table::mounts;
 use super::script::{plain_environment, run_for_result};
 use shimai_cluster::agent::AgentResult;
 use shimai_cluster::status::code;
@@ -129,7 +130,7 @@ impl VolumeDisk {
             let path = device.path();
             if device.is_usable() {
                 wait_until_free(&path, time_left(deadline)).await?;
-                flush_device(&path, time_left(deadline) / 2).await;
+                flush_device(&path, time_left(deadline)).await?;
             }
             // The daemon first fails the requests that it holds, for which the kernel would wait.
             let released = ask(&self.run_dir, &DeviceRequest::Release(device.token), time_left(deadline)).await;
@@ -168,12 +169,21 @@ impl VolumeDisk {
     }
 }
 
-/// Writes a served device's dirty pages, which are lost when the device is removed. It gives up after `limit`.
-pub async fn flush_device(device: &Path, limit: Duration) {
-    let flushed = run_on_device(&["sync", &device.to_string_lossy()], limit).await;
-    if flushed.code != Some(code::OK) {
-        tracing::warn!("cannot flush {} before it is removed: {}", device.display(), flushed.reason);
+/// Writes the dirty pages of a served device and of the file systems on it, which are lost when the device is removed. An I/O
+/// error is ignored, because another attempt could not save them.
+///
+/// # Errors
+/// The flush has not ended within `limit`.
+pub async fn flush_device(device: &Path, limit: Duration) -> Result<(), AgentResult> {
+    let deadline = Instant::now() + limit;
+    for mounted in mounts().into_iter().filter(|mounted| Path::new(&mounted.source) == device) {
+        run_on_device(&["sync", "-f", &mounted.directory.to_string_lossy()], time_left(deadline)).await;
     }
+    if run_on_device(&["sync", &device.to_string_lossy()], time_left(deadline)).await.code.is_some() {
+        return Ok(());
+    }
+    let text = format!("{} cannot be flushed in time; see `shimai status` for suspended I/O", device.display());
+    Err(AgentResult::because(code::FAILED, text))
 }
 
 /// Waits until the device is neither mounted nor opened exclusively.
