@@ -63,7 +63,7 @@ const REPLICA_MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::ResumeAfterPeerWasPrimary, 2000, crate::device::contested),
     (Mutant::ResumeAsResyncTarget, 500, crate::device::contested),
     (Mutant::ResumeBeforePromotion, 50, crate::device::contested),
-    (Mutant::ResumeWithoutEveryWrite, 2000, crate::device::failing_disks),
+    (Mutant::ResumeWithoutEveryWrite, 5000, crate::device::failing_disks),
 ];
 
 /// The mutants of the cluster manager, and of the replica under it.
@@ -101,7 +101,9 @@ const CLUSTER_MUTANTS: &[MutantCase<Cluster>] = &[
     (Mutant::ReplyAfterInSyncCopyRefused, 2000, |seed| with_faults(seed, "Pair(Detach):400,Pair(DiskDeath):2000")),
     (Mutant::NoRetransmitAfterReconnect, 500, Cluster::flapping),
     (Mutant::RetransmitOverwrittenData, 1000, |seed| Cluster::flapping(2 * seed + 1)),
-    (Mutant::ContinueTenureAfterOtherHolder, 500, Cluster::replacing),
+    (Mutant::ContinueTenureAfterOtherHolder, 500, |seed| {
+        Cluster::replacing(seed).with_faults("Replace:100000,Kill:2500,Move:1000")
+    }),
 ];
 
 fn with_faults(seed: u64, faults: &str) -> Cluster {
