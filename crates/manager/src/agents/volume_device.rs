@@ -4,9 +4,11 @@
 //! daemon serves would wait and could not be killed, so such a device is failed and never read or flushed.
 
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::sys::stat::{major, minor};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -176,7 +178,8 @@ impl VolumeDisk {
 /// The flush has not ended within `limit`.
 pub async fn flush_device(device: &Path, limit: Duration) -> Result<(), AgentResult> {
     let deadline = Instant::now() + limit;
-    for mounted in mounts().into_iter().filter(|mounted| Path::new(&mounted.source) == device) {
+    let number = std::fs::metadata(device).ok().map(|file| (major(file.rdev()), minor(file.rdev())));
+    for mounted in mounts().into_iter().filter(|mounted| Some(mounted.device) == number) {
         run_on_device(&["sync", "-f", &mounted.directory.to_string_lossy()], time_left(deadline)).await;
     }
     if run_on_device(&["sync", &device.to_string_lossy()], time_left(deadline)).await.code.is_some() {
