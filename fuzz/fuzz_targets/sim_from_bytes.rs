@@ -11,6 +11,7 @@ mod sim {
     pub(crate) mod contents;
     mod corruption;
     pub(crate) mod crash_image;
+    pub(crate) mod device;
     pub(crate) mod disk;
     mod disk_invariants;
     mod faults;
