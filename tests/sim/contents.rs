@@ -14,6 +14,9 @@ pub(crate) const SECTOR: u64 = 512;
 /// The number of sectors that one bitmap bit covers.
 pub(crate) const BLOCK: u64 = 8;
 
+/// In a cluster, the number of blocks at the start of the volume that only the linearizability clients write.
+pub(crate) const CLIENT_BLOCKS: usize = 4;
+
 /// The size of the all-zero chunks that a write omits from storage.
 const PART_BYTES: usize = 8 << 10;
 

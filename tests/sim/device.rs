@@ -16,6 +16,7 @@ use shimai::replica::settings::Fencing;
 use shimai::wire::packet::ReplicationProtocol;
 
 use crate::client::Expectation;
+use crate::contents::{BLOCK, CLIENT_BLOCKS};
 use crate::oracle::{Record, SectorValue, decode_sector};
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND, name};
 use crate::runner::{cpu_seconds, env_number, explain, run_many};
@@ -163,7 +164,7 @@ impl Simulation {
             Expectation::Read { span, .. } => self.read(node, volume, span),
             Expectation::Write { id, fua } => match self.oracle.record(id).cloned().expect("the write was submitted") {
                 // These blocks belong to the cluster's linearizability clients, which use no device.
-                Record { span, .. } if self.profile.is_managed && span.0 < crate::cluster::CLIENT_SECTORS => {}
+                Record { span, .. } if self.profile.is_managed && span.0 < CLIENT_BLOCKS as u64 * BLOCK => {}
                 Record { span, zeroes: true, .. } => self.zero(node, volume, span, fua, false),
                 Record { span, .. } => _ = self.write(node, volume, span, fua),
             },

@@ -8,14 +8,12 @@ use shimai::model::state::Role;
 
 use super::history::Kind;
 use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, ScheduledEvent};
-use crate::contents::BLOCK;
+use crate::contents::{BLOCK, CLIENT_BLOCKS};
 use crate::host::Node;
 use crate::oracle::{SectorValue, decode_sector};
 use crate::profile::MILLISECOND;
 
 const CLIENTS: usize = 2;
-/// The number of blocks at the start of the volume that only these clients write.
-pub(crate) const BLOCKS: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
 struct Pending {
@@ -55,7 +53,7 @@ pub(crate) fn act(sim: &mut ClusterSimulation, client: usize) {
     };
     let tenure = process.resource.tenure().filter(|_| !sim.is_paused(host));
     let (request, is_read) = (sim.pair.client.next_request(), sim.rng.below(3) == 0);
-    let any = sim.rng.below(BLOCKS as u64) as usize;
+    let any = sim.rng.below(CLIENT_BLOCKS as u64) as usize;
     let block = if is_read { any } else { any / CLIENTS * CLIENTS + client };
     let sector = block as u64 * BLOCK;
     let (operation, kind) = if is_read {

@@ -4,12 +4,11 @@ use shimai::cluster::grants::FailoverMethod;
 use shimai::replica::settings::{Congestion, Fencing};
 use shimai::wire::packet::ReplicationProtocol;
 
-use super::clients::BLOCKS;
 use super::operator;
 use super::process::Input;
 use super::raft::Store;
 use super::simulation::{ClusterSimulation, DATA, FenceRequest, Host, HostId, NAMES, Repair, ScheduledEvent};
-use crate::contents::BLOCK;
+use crate::contents::{BLOCK, CLIENT_BLOCKS};
 use crate::profile::{self, MICROSECOND, MILLISECOND, SECOND};
 use crate::rng::Rng;
 
@@ -234,7 +233,7 @@ impl Profile {
             // Like release 0.1.0, which delays barriers but has no unordered writes.
             pair.features &= !shimai::wire::framing::Features::UNORDERED_WRITES.0;
         }
-        pair.load.hot.iter_mut().for_each(|sector| *sector = *sector % 1500 + 2 * BLOCKS as u64 * BLOCK);
+        pair.load.hot.iter_mut().for_each(|sector| *sector = *sector % 1500 + 2 * CLIENT_BLOCKS as u64 * BLOCK);
         (pair.load.gap, pair.load.sectors_max) = (pair.load.gap.max(100 * MILLISECOND), pair.load.sectors_max.min(16));
         pair
     }

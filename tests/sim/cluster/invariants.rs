@@ -13,11 +13,11 @@ use shimai::cluster::history::Report;
 use shimai::cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
 use shimai::model::state::{ConnectionState, Role};
 
-use super::clients::BLOCKS;
 use super::operator::DesiredSettings;
 use super::raft::{self, LogEntry, Payload, Raft, Store};
 use super::replica::RESOURCE;
 use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, host_of};
+use crate::contents::CLIENT_BLOCKS;
 use crate::profile::SECOND;
 
 #[derive(Default)]
@@ -261,7 +261,7 @@ impl ClusterSimulation {
     }
 
     pub(crate) fn check_history(&mut self) {
-        if let Err(what) = (0..BLOCKS).try_for_each(|block| self.history.judge(block)) {
+        if let Err(what) = (0..CLIENT_BLOCKS).try_for_each(|block| self.history.judge(block)) {
             self.fail("linearizability", what);
         }
     }

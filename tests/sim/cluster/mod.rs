@@ -34,6 +34,3 @@ mod replica;
 pub(crate) mod runner;
 mod simulation;
 mod two_node;
-
-/// The sectors at the start of the volume that only the linearizability clients write.
-pub(crate) const CLIENT_SECTORS: u64 = clients::BLOCKS as u64 * crate::contents::BLOCK;
