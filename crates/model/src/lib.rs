@@ -1,6 +1,7 @@
 //! Basic types shared by all modules: quantities, identifiers, states and time. No behaviour beyond arithmetic and
 //! names.
 
+pub mod copies;
 pub mod generation_id;
 pub mod ids;
 pub mod member;

@@ -1,7 +1,8 @@
 //! Mutants: deliberate bugs that test whether the simulators' checks find them. Compiled out without the feature
 //! `mutants`.
 //!
-//! Numbers up to 100 belong to `replica`, those from 101 on to `cluster::grants`.
+//! Numbers up to 100 belong to `replica`, those from 101 on to `cluster::grants`, and those from 201 on to the
+//! multi-copy rules in both.
 
 /// A deliberate bug. Its number is the value of the environment variable `MUTANT` that enables it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,6 +166,62 @@ pub enum Mutant {
     RetransmitOverwrittenData = 160,
     /// A restarted daemon continues a tenure although another node has held the grant meanwhile.
     ContinueTenureAfterOtherHolder = 161,
+    /// A mirrored write pins no extent on the copy.
+    CopySkipsActivityLog = 201,
+    /// A copy does not mark a retired write for the copies that lack it.
+    RetireMarksNothing = 202,
+    /// `Retire` names only required copies as lacking a write.
+    RetireIgnoresUncountedCopy = 203,
+    /// A resync target marks the blocks only in its slot for the source copy.
+    TargetMarksOneSlot = 204,
+    /// The Primary does not ask for the bitmap of a copy that it has not compared.
+    IgnoreUncomparedBitmap = 205,
+    /// The reply gate opens while a required copy is still resyncing.
+    ReplyBeforeCatchUp = 206,
+    /// Bits for an uncompared copy are cleared without a slot merge.
+    ClearUncomparedWithoutMerge = 207,
+    /// A copy with a generation from before the last slot merge does not merge its slots.
+    SkipSlotMerge = 208,
+    /// A copy does not mark its pending writes when its session ends.
+    ForgetPendingWrites = 209,
+    /// A copy accepts or keeps a session of an earlier epoch.
+    AcceptOldSession = 210,
+    /// `ClearBits` is sent before the writes from before the session are retired.
+    ClearBeforeRetire = 211,
+    /// A copy stays compared although writes of its last session are not retired.
+    TrustCopyBeforeRetire = 212,
+    /// A write that a lost copy acknowledged but did not confirm is not marked.
+    MarkOnlyUnwrittenWrites = 213,
+    /// A multi-copy superblock write does not flush the data first.
+    SessionWithoutFlush = 214,
+    /// A required copy becomes Inconsistent for its catch-up.
+    CountedTargetInconsistent = 215,
+    /// A copy is added to the in-sync set without first becoming required.
+    JoiningCopyNotRequired = 216,
+    /// An unsynchronized session continues after the source copy has changed.
+    ResyncOutlivesSource = 217,
+    /// A blank disk is taken for the compared one, and gets no full resync.
+    BlankDiskTakenAsCompared = 218,
+    /// A multi-copy resync target confirms blocks before it has flushed them.
+    ConfirmResyncBeforeFlush = 219,
+    /// The reply gate ignores a required copy that has no session.
+    ReplyWithoutDrop = 220,
+    /// A shared bitmap slot is written with the bits of only one peer.
+    SharedSlotHoldsOnePeer = 221,
+    /// A joining copy is reported as confirmed before the earlier writes are retired.
+    CountBeforeConfirmation = 222,
+    /// A copy unpins an extent when the write completes, before it is retired.
+    CopyUnpinsBeforeRetire = 223,
+    /// A mirrored write clears the bits of the blocks that it touches.
+    MirroredWriteClearsBit = 224,
+    /// A generation becomes durable before the bitmap pages that it depends on.
+    GenerationBeforeBits = 225,
+    /// A failed copy is dropped although the in-sync set falls below the minimum.
+    DropBelowMinimum = 226,
+    /// A replaced copy leaves before its replacement is ready.
+    RemoveBeforeReplacement = 227,
+    /// A two-copy resource sends a multi-copy message.
+    CopyMessageInPair = 228,
 }
 
 impl Mutant {
