@@ -3,6 +3,8 @@
 //! The nodes are the current members. Only the grant record says which instance of a volume may be promoted; this
 //! module expresses that as promotion scores, as an agent would.
 
+pub(crate) mod copies;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -119,6 +121,9 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
         node.attributes.insert("standby".into(), "on".into());
     }
     for (service, resource) in state.configuration().map(granted_volumes).unwrap_or_default() {
+        if copies::set_scores(state, &mut status, &service, &resource) {
+            continue;
+        }
         let Some(record) = state.grants.record(&resource) else { continue };
         let has_restarted = record.counted.iter().any(|(name, in_sync)| Some(*in_sync) != state.start_of(name));
         for (name, node) in &mut status.nodes {

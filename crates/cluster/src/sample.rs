@@ -1,5 +1,7 @@
 //! A cluster state for unit tests: nodes `a` and `b`, and the volume `data`, which `a` serves.
 
+mod copies;
+
 use std::sync::Arc;
 use std::time::Duration;
 

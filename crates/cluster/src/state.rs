@@ -259,6 +259,12 @@ impl ClusterState {
         self.grants.catalog()
     }
 
+    /// The catalog level that a member's program needs to apply this cluster's log. Release 0.1.0 has level 0.
+    #[must_use]
+    pub fn required_level(&self) -> u32 {
+        self.grants.level().max(u32::from(self.catalog().version > 0))
+    }
+
     /// The configured number of votes of a member; 1 by default.
     #[must_use]
     pub fn votes_of(&self, node: &str) -> usize {
@@ -298,6 +304,9 @@ impl ClusterState {
             }
             transaction.apply(self);
             return Ok(());
+        }
+        if let Some((resource, entry)) = grants::CopyEntry::from_entry(entry) {
+            return Ok(self.grants.apply_copy_entry(&resource, &entry)?);
         }
         match entry {
             Entry::Found { name, charter: epoch } => self.create(name, *epoch),

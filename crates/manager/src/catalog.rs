@@ -13,11 +13,12 @@ use super::consensus::{CallError, ProposeError};
 use super::member::message::ROLLOUT;
 use super::status::now;
 use crate::Boxed;
-use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError, Edit, can_apply, is_online};
+use shimai_cluster::catalog::{COPIES_LEVEL, CatalogError, Edit, can_apply, is_online};
 use shimai_cluster::state::{ClusterState, Entry, MemberKind};
 use shimai_io::random::random_u64;
 
-/// The body of a [`ROLLOUT`] call that a daemon answers with its [`CATALOG_LEVEL`] in decimal. Release 0.1.0 refuses the call.
+/// The body of a [`ROLLOUT`] call that a daemon answers with its [`CATALOG_LEVEL`](shimai_cluster::catalog::CATALOG_LEVEL) in
+/// decimal. Release 0.1.0 refuses the call.
 pub const CATALOG_LEVEL_REQUEST: &str = "catalog-level";
 
 /// How long a member may take to reply with its level.
@@ -62,8 +63,9 @@ impl Manager {
                 let (state, id) = (self.wait_for_current_state().await?, random()?);
                 let mut edit = Edit::new(&state, now(), random()?);
                 change(&mut edit)?;
+                let level = edit.level().max(1);
                 let Some(entry) = edit.into_entry(id, self.consensus.node()) else { return Ok(()) };
-                self.check_members_support_catalog(&state).await?;
+                self.check_members_support_catalog(&state, level).await?;
                 if self.propose_transaction(&entry, deadline).await?.catalog().has_applied(id) {
                     return Ok(());
                 }
@@ -126,27 +128,37 @@ impl Manager {
     fn writable_state_boxed(&self) -> Boxed<'_, Result<Arc<ClusterState>, CatalogError>> {
         Box::pin(async move {
             let state = self.wait_for_current_state().await?;
-            self.check_members_support_catalog(&state).await?;
+            self.check_members_support_catalog(&state, 1).await?;
             if state.catalog().version == 0 { self.wait_for_joined_nodes().await } else { Ok(state) }
         })
     }
 
-    /// Asks every member for its level before the first transaction. After that one, the handshake refuses older programs.
-    async fn check_members_support_catalog(&self, state: &ClusterState) -> Result<(), CatalogError> {
-        if state.catalog().version > 0 {
+    /// Asks every member for its level before the first transaction that needs the level `needed`. After that one, the handshake
+    /// refuses older programs.
+    async fn check_members_support_catalog(&self, state: &ClusterState, needed: u32) -> Result<(), CatalogError> {
+        if state.required_level() >= needed {
             return Ok(());
         }
         let (mut outdated, mut silent, deadline) = (Vec::new(), Vec::new(), Instant::now() + LEVEL_TIMEOUT);
         for member in state.members.keys().map(String::as_str).filter(|member| *member != self.consensus.node()) {
             match self.ask_catalog_level(member, deadline).await {
-                Ok(reply) if serde_json::from_slice::<u32>(&reply).is_ok_and(|level| level >= CATALOG_LEVEL) => {}
+                Ok(reply) if serde_json::from_slice::<u32>(&reply).is_ok_and(|level| level >= needed) => {}
                 Ok(_) | Err(CallError::Failed { .. }) => outdated.push(member),
                 Err(_) => silent.push(member),
             }
         }
         let message = match (outdated.join(", "), silent.join(", ")) {
+            (nodes, _) if !nodes.is_empty() && needed >= COPIES_LEVEL => {
+                format!("volumes with more than two copies need a newer shimai on {nodes}; upgrade there first")
+            }
             (nodes, _) if !nodes.is_empty() => {
                 format!("pools and volumes need a newer shimai on {nodes}; upgrade there first")
+            }
+            (_, nodes) if !nodes.is_empty() && needed >= COPIES_LEVEL => {
+                format!(
+                    "the first volume with more than two copies needs the version of every member, but there is no reply from {nodes}; \
+                     start shimaid there"
+                )
             }
             (_, nodes) if !nodes.is_empty() => {
                 format!(

@@ -36,6 +36,7 @@ mod transport;
 mod volumes;
 mod waiting;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -59,6 +60,7 @@ use shimai_cluster::quorum::TiebreakerState;
 use shimai_cluster::report::isolation::LocalResults;
 use shimai_cluster::state::ClusterState;
 use shimai_io::priority_thread::PriorityThread;
+use shimai_model::copies::{CopyReport, GrantView};
 pub use volumes::DEFINITION_REQUEST;
 
 // The names that release 0.1.0 used.
@@ -112,6 +114,8 @@ pub struct Manager {
     requests: mpsc::UnboundedSender<MemberRequest>,
     readiness: watch::Receiver<TiebreakerState>,
     local_results: watch::Receiver<LocalResults>,
+    grant_views: watch::Receiver<BTreeMap<String, GrantView>>,
+    copy_reports: mpsc::UnboundedSender<(String, CopyReport)>,
     controller_thread: ControllerThread,
     /// Held during a change of the catalog, because concurrent changes from one member would only void each other.
     catalog_turn: tokio::sync::Mutex<()>,
@@ -156,6 +160,8 @@ impl Manager {
             let (requests, request_receiver) = mpsc::unbounded_channel();
             let (readiness_sender, readiness) = watch::channel(TiebreakerState::default());
             let (results, local_results) = watch::channel(LocalResults::default());
+            let (view_sender, grant_views) = watch::channel(BTreeMap::new());
+            let (copy_reports, report_receiver) = mpsc::unbounded_channel();
             let context = MemberContext {
                 timing,
                 host: host.clone(),
@@ -166,6 +172,8 @@ impl Manager {
                 readiness: readiness_sender,
                 results,
                 resumption,
+                grant_views: view_sender,
+                copy_reports: report_receiver,
             };
             let shared = consensus.clone();
             let run = move |alarm| MemberTask::run(shared, calls, entries, replica_events, context, alarm);
@@ -178,6 +186,8 @@ impl Manager {
                 requests,
                 readiness,
                 local_results,
+                grant_views,
+                copy_reports,
                 controller_thread: work,
                 catalog_turn: tokio::sync::Mutex::default(),
                 _thread: thread,
@@ -189,6 +199,17 @@ impl Manager {
     #[must_use]
     pub fn consensus(&self) -> &Consensus {
         &self.consensus
+    }
+
+    /// The latest view of each multi-copy resource that is up on this node, by resource. Each replica must get its own.
+    #[must_use]
+    pub fn grant_views(&self) -> watch::Receiver<BTreeMap<String, GrantView>> {
+        self.grant_views.clone()
+    }
+
+    /// Passes the report of a multi-copy replica to the controller. The reports of one resource must be passed in order.
+    pub fn report_copies(&self, resource: &str, report: CopyReport) {
+        let _ = self.copy_reports.send((resource.to_owned(), report));
     }
 
     /// Forces the grant for a replicated resource to this node: its data is declared good, and the other copies are

@@ -136,7 +136,9 @@ impl Manager {
     }
 
     async fn write_attribute(&self, subject: AttributeScope, name: String, value: Option<String>) -> ToolReply {
-        if name == shimai_cluster::catalog::CATALOG_ATTRIBUTE {
+        if [shimai_cluster::catalog::CATALOG_ATTRIBUTE, shimai_cluster::grants::COPIES_ATTRIBUTE]
+            .contains(&name.as_str())
+        {
             return ToolReply::Refused(format!("the attribute {name} is reserved"));
         }
         if let ToolReply::Values(values) = self.read_attribute(&subject, &name)

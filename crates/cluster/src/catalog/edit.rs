@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::transaction::{Transaction, grant_version};
+use super::transaction::{COPIES_LEVEL, Transaction, grant_version};
 use super::{Catalog, CatalogError, Disk, DiskId, GrantChange, Tombstone, Volume, placement};
 use crate::configuration::Configuration;
 use crate::report::timeline::StorageKind;
@@ -28,6 +28,7 @@ pub struct Edit<'a> {
     events: Vec<StorageEvent>,
     configuration: Option<Configuration>,
     descriptions: Vec<String>,
+    level: u32,
 }
 
 impl<'a> Edit<'a> {
@@ -35,7 +36,17 @@ impl<'a> Edit<'a> {
     #[must_use]
     pub fn new(state: &'a ClusterState, now: Timestamp, seed: u64) -> Self {
         let (grants, events, descriptions) = (Vec::new(), Vec::new(), Vec::new());
-        Self { state, catalog: state.catalog().clone(), now, seed, grants, events, configuration: None, descriptions }
+        Self {
+            state,
+            catalog: state.catalog().clone(),
+            now,
+            seed,
+            grants,
+            events,
+            configuration: None,
+            descriptions,
+            level: 0,
+        }
     }
 
     /// The next number of a sequence that does not repeat (SplitMix64).
@@ -69,7 +80,22 @@ impl<'a> Edit<'a> {
 
     /// Changes a grant record. The whole edit is void if that record changes before it is committed.
     pub fn change_grant(&mut self, resource: &str, change: GrantChange) {
+        if matches!(change, GrantChange::SetCopies { .. }) {
+            self.require_copies_level();
+        }
         self.grants.push((resource.into(), grant_version(self.state, resource), change));
+    }
+
+    /// Declares that the change uses a field or an operation of multi-copy volumes. A program with a lower level would apply it
+    /// differently, so it cannot be a member once the change is committed.
+    pub fn require_copies_level(&mut self) {
+        self.level = COPIES_LEVEL;
+    }
+
+    /// The catalog level that the change has asked for; 0 if any catalog will do.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        self.level
     }
 
     /// The cluster configuration with the changes so far.
@@ -123,6 +149,7 @@ impl<'a> Edit<'a> {
             volumes,
             grants: self.grants,
             events: self.events,
+            level: self.level,
         };
         let description = limits::truncate_command(self.descriptions.join("; "));
         let (from, at) = (self.state.revision(), self.now);

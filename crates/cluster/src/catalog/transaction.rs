@@ -12,12 +12,16 @@ use super::{Catalog, DiskId, Pool, Tombstone, Volume};
 use crate::history::Report;
 use crate::state::{ClusterState, Entry, Revision};
 use crate::storage::StorageEvent;
+use shimai_model::copies::CopySet;
 
 /// The name of the node attribute that carries a transaction. The attribute is never stored.
 pub const CATALOG_ATTRIBUTE: &str = "#catalog";
 
 /// The version of the catalog's format that this program applies. Release 0.1.0 has level 0.
-pub const CATALOG_LEVEL: u32 = 1;
+pub const CATALOG_LEVEL: u32 = 2;
+
+/// The level that every member needs once the cluster has a multi-copy resource. Any other catalog needs level 1.
+pub const COPIES_LEVEL: u32 = 2;
 
 /// Separates the description of a revision from the transaction. No command can produce it: descriptions have one line.
 const SEPARATOR: &str = "\n#catalog ";
@@ -44,6 +48,12 @@ pub enum GrantChange {
         /// The node to remove.
         node: String,
     },
+    /// Sets the hosts of a multi-copy resource. Directly after `Seed` or `Clear`, which return to the two-copy rules, it starts
+    /// the multi-copy rules. It has no effect if it would remove the holder or a member of the in-sync set.
+    SetCopies {
+        /// The new copy set.
+        set: CopySet,
+    },
 }
 
 /// The changed records of the catalog, with the versions that the change is based on.
@@ -64,6 +74,13 @@ pub(crate) struct Transaction {
     /// Each resource with the version of its grant record that the change is based on.
     pub(super) grants: Vec<(String, u64, GrantChange)>,
     pub(super) events: Vec<StorageEvent>,
+    /// The level that every member needs from this transaction on, if that is above 1.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) level: u32,
+}
+
+pub(crate) fn is_zero(level: &u32) -> bool {
+    *level == 0
 }
 
 /// A new configuration that is committed with a transaction, and the revision that it is based on.
@@ -113,6 +130,7 @@ impl Transaction {
             let members = &state.members;
             state.grants.change(resource, change, |node| members.get(node)?.incarnation);
         }
+        state.grants.raise_level(self.level);
         self.events.iter().for_each(|event| state.timeline.add_storage(event));
         let catalog: &mut Catalog = state.grants.catalog_mut();
         catalog.version += 1;

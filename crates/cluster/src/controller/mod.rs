@@ -117,6 +117,7 @@ pub struct Controller {
     holder: Holder,
     replicas: BTreeMap<String, volumes::ReplicaStatus>,
     resource_states: BTreeMap<String, resource_state::ResourceState>,
+    grant_views: resource_state::GrantViews,
     orders: orders::PendingOrders,
     leader_state: Option<LeaderState>,
     plans_in_background: bool,
@@ -153,6 +154,7 @@ impl Controller {
             pending_attributes: BTreeSet::new(),
             replicas: BTreeMap::new(),
             resource_states: BTreeMap::new(),
+            grant_views: resource_state::GrantViews::default(),
             orders: orders::PendingOrders::default(),
             leader_state: None,
             plans_in_background: false,
@@ -195,7 +197,8 @@ impl Controller {
             && self.leader_state.as_ref().is_none_or(LeaderState::is_idle);
         let next_poll = self.now + if is_idle { self.timing.renewal() } else { POLL_INTERVAL };
         let leader_state = self.leader_state.as_ref().and_then(|leader_state| leader_state.next_deadline(&self.state));
-        let own = [self.executor.next_deadline(), self.holder.next_deadline(), self.next_retry(), leader_state];
+        let own =
+            [self.executor.next_deadline(), self.holder.next_deadline(), self.next_resource_deadline(), leader_state];
         own.into_iter().flatten().fold(next_poll, Instant::min)
     }
 
@@ -314,6 +317,7 @@ impl Controller {
             // No plan depends on it, so it must not interrupt a failover.
             Entry::Report(Report::Attribute { name, .. }) if super::storage::resource_of(name).is_some() => {}
             Entry::Report(Report::Attribute { name, .. }) if name == super::catalog::CATALOG_ATTRIBUTE => {}
+            Entry::Report(Report::Attribute { name, .. }) if name == super::grants::COPIES_ATTRIBUTE => {}
             Entry::Report(report) => {
                 if let Report::Lost { node, .. } | Report::Left { node, .. } = report {
                     self.on_absence_logged(node);

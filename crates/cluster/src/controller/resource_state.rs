@@ -22,6 +22,9 @@ use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
 mod comparison;
+mod copies;
+
+pub(super) use copies::GrantViews;
 
 /// How long to wait before a step that has failed is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -74,6 +77,7 @@ pub(super) struct ResourceState {
     /// The `promote` calls that wait for the replica to serve. `demote_calls` has the calls that wait for it to stop.
     promote_calls: Vec<WaitingCall>,
     demote_calls: Vec<i64>,
+    multi_copy: copies::MultiCopyState,
 }
 
 impl Controller {
@@ -96,6 +100,7 @@ impl Controller {
             "start" => {
                 let has_grants = has_grants(&call.parameters);
                 resource_state.unprotected_service = (!has_grants).then_some(call.service);
+                resource_state.multi_copy.on_start();
                 self.send_tracked_order(OrderPurpose::Start(waiting_call), resource, Order::Start { has_grants });
                 None
             }
@@ -109,6 +114,7 @@ impl Controller {
                 }
                 // The disk state is not valid for the next start.
                 self.replicas.remove(&resource);
+                self.stop_multi_copy(&resource);
                 self.send_tracked_order(OrderPurpose::Call(waiting_call), resource, Order::Stop);
                 None
             }
@@ -143,6 +149,7 @@ impl Controller {
         let resource_state = self.resource_states.entry(resource.to_owned()).or_default();
         (resource_state.is_up, resource_state.sent_in_sync, resource_state.sent_handshake) = (true, None, None);
         resource_state.uncompared_since = resource_state.unprotected_service.is_none().then_some(self.now);
+        resource_state.multi_copy.on_up(self.now);
         if let Some(permit) = resource_state.permit.clone() {
             self.send_order(resource, Order::Permit(permit));
         }
@@ -249,7 +256,9 @@ impl Controller {
                 resource_state.pending_disk_step = Some((ticket, self.now));
                 return self.check_disk_generations(&resource);
             }
-            RoleStep::Close => Order::Part { keeps_secondary: self.has_current_generations(&resource) },
+            RoleStep::Close => Order::Part {
+                keeps_secondary: self.is_multi_copy(&resource) || self.has_current_generations(&resource),
+            },
             RoleStep::Serve => Order::Serve,
             RoleStep::Quiesce => Order::StepDown,
         };
@@ -274,8 +283,9 @@ impl Controller {
         }
     }
 
-    pub(super) fn next_retry(&self) -> Option<Instant> {
-        self.resource_states.values().filter_map(|resource_state| resource_state.retry_at).min()
+    /// The next retry of a step, or timer of a multi-copy resource.
+    pub(super) fn next_resource_deadline(&self) -> Option<Instant> {
+        self.resource_states.values().flat_map(|it| [it.retry_at, it.multi_copy.next_deadline()]).flatten().min()
     }
 
     fn retry_step(&mut self, resource: &str) {
@@ -295,6 +305,9 @@ impl Controller {
     /// Completes a waiting `Disk` step once the disks have reported their generations, or releases the grant if there
     /// is no disk.
     fn check_disk_generations(&mut self, resource: &str) {
+        if self.is_multi_copy(resource) && self.is_up(resource) {
+            return self.check_multi_copy_disk(resource);
+        }
         let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
         if !resource_state.is_up {
             // The grant arrived after the stop, and would block a grant to the other node.
@@ -396,7 +409,8 @@ impl Controller {
     fn on_replica_status(&mut self, resource: String, status: ReplicaStatus) {
         let had_data =
             self.replicas.insert(resource.clone(), status.clone()).is_some_and(|former| !former.lacks_data());
-        if had_data && status.lacks_data() && !status.is_serving && self.holder.epoch(&resource).is_some() {
+        let has_lost_data = had_data && status.lacks_data() && !self.is_multi_copy(&resource);
+        if has_lost_data && !status.is_serving && self.holder.epoch(&resource).is_some() {
             // The generation that it had to write before serving may be lost with the disk.
             self.release_diskless(&resource);
         }
@@ -420,6 +434,13 @@ impl Controller {
     /// Reports the peer replica's state to the holder. It runs repeatedly, because the grant may be newer than the
     /// connection and the log may not have the peer's incarnation yet. Duplicate reports have no effect.
     fn report_peer_state(&mut self, resource: &str) {
+        if self.is_multi_copy(resource) {
+            // The holder would propose entries by the two-copy rules. What it knew under those rules no longer holds.
+            if let Some(resource_state) = self.resource_states.get_mut(resource) {
+                (resource_state.connected_peer, resource_state.disk_lost_at) = (None, None);
+            }
+            return;
+        }
         if let Some(generations) =
             self.replicas.get(resource).filter(|status| status.is_serving).and_then(ReplicaStatus::carried)
         {
@@ -445,11 +466,14 @@ impl Controller {
         Some(Grantee { incarnation: self.state.start_of(&node)?, node })
     }
 
-    /// Builds the request to the leader for a forced promotion of the local data. `None` if a local disk is not
-    /// consistent.
+    /// Builds the request to the leader for a forced promotion of the local data. `None` if a local disk is
+    /// missing or, under the two-copy rules, not consistent.
     #[must_use]
     pub fn force(&self, resource: &str) -> Option<ForceRequest> {
-        let found = self.replicas.get(resource)?.carried()?;
+        let found = match self.is_multi_copy(resource) {
+            true => self.volumes_to_force(resource)?,
+            false => self.replicas.get(resource)?.carried()?,
+        };
         let record = self.state.grants.record(resource);
         let others = record.iter().flat_map(|record| record.counted.keys()).filter(|node| **node != self.node);
         Some(ForceRequest {
@@ -460,7 +484,7 @@ impl Controller {
         })
     }
 
-    /// Sends each running replica its in-sync status and its cluster handshake data from the log.
+    /// Sends each running two-copy replica its in-sync status and its cluster handshake data from the log.
     pub(super) fn sync_replicas(&mut self) {
         // Entries from before this incarnation may be outdated. Once the log shows this incarnation, they have all been
         // applied.
@@ -469,6 +493,9 @@ impl Controller {
         for resource in
             self.resources_where(|resource_state| resource_state.is_up && resource_state.unprotected_service.is_none())
         {
+            if self.is_multi_copy(&resource) {
+                continue;
+            }
             self.settle_comparison(&resource, is_certain);
             let known = self.handshake_data(&resource);
             let resource_state =
@@ -513,6 +540,7 @@ impl Controller {
     /// Runs the pending work of each resource: agent calls, retries, and disk and peer checks.
     pub(super) fn settle_resources(&mut self) {
         for resource in self.resources_where(|_| true) {
+            self.settle_multi_copy(&resource);
             self.complete_role_calls(&resource);
             self.report_disk_state(&resource);
             self.retry_step(&resource);
@@ -540,8 +568,9 @@ impl Controller {
         let may_serve = is_held || resource_state.unprotected_service.is_some();
         resource_state.is_serving = may_serve && self.replicas.get(resource).is_some_and(|status| status.is_serving);
         if resource_state.is_serving {
-            self.local_results
-                .extend(resource_state.promote_calls.drain(..).map(|call| (call.number, AgentResult::of(code::OK))));
+            let ResourceState { promote_calls, multi_copy, .. } = &mut *resource_state;
+            let done = promote_calls.extract_if(.., |call| multi_copy.may_end_promotion(self.now, call));
+            self.local_results.extend(done.map(|call| (call.number, AgentResult::of(code::OK))));
         }
         let limit = if may_serve { Duration::MAX } else { GRANT_LAG_MAX };
         let late = resource_state
@@ -567,6 +596,9 @@ impl Controller {
     /// Ends the tenure if the last in-sync copy has lost its disk, and publishes whether this node is barred from
     /// promotion. The next tenure starts when the disk is back.
     fn report_disk_state(&mut self, resource: &str) {
+        if self.is_multi_copy(resource) {
+            return self.report_multi_copy_disk(resource);
+        }
         let is_held = self.holds_grant(resource);
         let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
         resource_state.disk_lost_at.take_if(|_| !is_held);

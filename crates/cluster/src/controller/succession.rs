@@ -250,6 +250,7 @@ impl Controller {
                 return true;
             }
             resuming.phase = Phase::Promoting;
+            self.holder.inherit(self.resumable_grants(&resuming.resumption));
             self.start_volumes(resuming);
         }
         let is_promoting = self.update_claims(resuming);
@@ -316,11 +317,18 @@ impl Controller {
         self.run_calls(resuming, calls);
     }
 
+    /// The previous daemon's grants whose tenures can continue. The proof that a disk has every write needs the two-copy rules.
+    fn resumable_grants(&self, resumption: &Resumption) -> BTreeMap<String, (u64, u64)> {
+        let mut grants = resumption.grants.clone();
+        grants.retain(|resource, _| !self.is_multi_copy(resource));
+        grants
+    }
+
     /// Claims each resource whose disks are ready, because a grant can remove the other copy from the in-sync set. Returns whether
     /// a resource may still come to serve.
     fn update_claims(&self, resuming: &mut Resuming) -> bool {
         let mut is_promoting = false;
-        for (resource, (epoch, _)) in &resuming.resumption.grants {
+        for (resource, (epoch, _)) in &self.resumable_grants(&resuming.resumption) {
             let Some(record) = self.state.grants.record(resource) else { continue };
             let status = self.replicas.get(resource).filter(|status| self.is_up(resource) && !status.lacks_data());
             let is_next = record.epoch == *epoch && record.counted.contains_key(&self.node);

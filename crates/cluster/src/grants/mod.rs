@@ -11,6 +11,7 @@
 //! lease        timing, renewals, and the data path's permit
 //! leader       answers renewals, proposes grants
 //! holder       a node: renews, promotes in steps (`lease_state`), drops and adds replicas
+//! copies       the record of a multi-copy resource; `copy_tracker` drops and adds its replicas
 //! two_node     failover with only two voters
 //! quorum_disk  their third vote on a shared disk
 //! ```
@@ -31,6 +32,8 @@
 //! Handled elsewhere: the log, the data path, performing actions, and the cluster handshake (`replica::lease`).
 //! `docs/dev/grants.md` describes the protocol.
 
+mod copies;
+mod copy_tracker;
 mod holder;
 mod leader;
 mod lease;
@@ -39,6 +42,8 @@ mod quorum_disk;
 mod record;
 mod two_node;
 
+pub use copies::{COPIES_ATTRIBUTE, CopyEntry, CopyRecord};
+pub(crate) use copy_tracker::{CopyTracker, TrackerAction, TrackerInput};
 pub use holder::{Action as HolderAction, Event as HolderEvent, Holder, SELF_STOP_TIMEOUT, Settings as HolderSettings};
 pub use leader::{Action as LeaderAction, Event as LeaderEvent, Leader};
 pub use lease::{LeaseTiming, Permit, Renewal, RenewalReply, TimingError};

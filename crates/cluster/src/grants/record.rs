@@ -12,8 +12,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::copies::{CopyEntry, CopyRecord};
+use crate::catalog::transaction::is_zero;
 use crate::catalog::{Catalog, GrantChange};
 use crate::state::{Incarnation, LeaderId};
+use shimai_model::copies::CopySet;
 use shimai_model::mutants::Mutant;
 
 /// The grant record of one resource in the cluster log.
@@ -246,7 +249,7 @@ impl Record {
         not_restarted.into_iter().chain(restarted).map(|(node, _)| node.as_str()).collect()
     }
 
-    fn apply_entry(
+    pub(super) fn apply_entry(
         &mut self,
         by: LeaderId,
         entry: &GrantEntry,
@@ -304,20 +307,33 @@ impl Record {
                 Ok(())
             }
             GrantEntry::Force { grantee, lost, version, found, generations, judged: expiry_checked_by } => {
-                if *version != self.version {
-                    return Err(GrantRefusal::Version { expected: *version, found: self.version });
-                }
-                self.check_grant(by, grantee, self.epoch, *expiry_checked_by, latest)?;
-                if let Some(node) = self.counted.keys().find(|node| **node != grantee.node && !lost.contains(*node)) {
-                    return Err(GrantRefusal::NotNamed(node.clone()));
-                }
+                self.check_force(by, grantee, (lost, *version), *expiry_checked_by, latest)?;
                 self.force(grantee, lost, found, generations)
             }
         }
     }
 
+    /// Checks the preconditions of a forced grant: the operator has seen this version, and has named every copy that is lost.
+    pub(super) fn check_force(
+        &self,
+        by: LeaderId,
+        grantee: &Grantee,
+        (lost, version): (&BTreeSet<String>, u64),
+        expiry_checked_by: Option<LeaderId>,
+        latest: &impl Fn(&str) -> Option<Incarnation>,
+    ) -> Result<(), GrantRefusal> {
+        if version != self.version {
+            return Err(GrantRefusal::Version { expected: version, found: self.version });
+        }
+        self.check_grant(by, grantee, self.epoch, expiry_checked_by, latest)?;
+        match self.counted.keys().find(|node| **node != grantee.node && !lost.contains(*node)) {
+            Some(node) => Err(GrantRefusal::NotNamed(node.clone())),
+            None => Ok(()),
+        }
+    }
+
     /// Checks the preconditions for any new holder.
-    fn check_grant(
+    pub(super) fn check_grant(
         &self,
         by: LeaderId,
         grantee: &Grantee,
@@ -334,7 +350,7 @@ impl Record {
         if self.holder.is_some() && !is_expiry_checked { Err(GrantRefusal::Judgement) } else { Ok(()) }
     }
 
-    fn check_holder(&self, claim: &HolderClaim) -> Result<(), GrantRefusal> {
+    pub(super) fn check_holder(&self, claim: &HolderClaim) -> Result<(), GrantRefusal> {
         if claim.epoch != self.epoch || self.holder.as_ref().is_none_or(|it| it.incarnation != claim.incarnation) {
             return Err(GrantRefusal::NotHolder);
         }
@@ -384,7 +400,7 @@ impl Record {
         Ok(())
     }
 
-    fn set_holder(&mut self, grantee: &Grantee) {
+    pub(super) fn set_holder(&mut self, grantee: &Grantee) {
         self.epoch += 1;
         self.holder = Some(grantee.clone());
     }
@@ -407,7 +423,10 @@ impl Record {
     }
 }
 
-fn check_latest(grantee: &Grantee, latest: &impl Fn(&str) -> Option<Incarnation>) -> Result<(), GrantRefusal> {
+pub(super) fn check_latest(
+    grantee: &Grantee,
+    latest: &impl Fn(&str) -> Option<Incarnation>,
+) -> Result<(), GrantRefusal> {
     let is_latest = latest(&grantee.node) == Some(grantee.incarnation);
     if is_latest { Ok(()) } else { Err(GrantRefusal::OldStart(grantee.node.clone())) }
 }
@@ -420,6 +439,12 @@ pub struct GrantLedger {
     /// state that readers get share it.
     #[serde(default, skip_serializing_if = "is_unused")]
     catalog: Arc<Catalog>,
+    /// The additional records of the multi-copy resources. Each of them also has a record in `records`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    copies: BTreeMap<String, CopyRecord>,
+    /// The highest catalog level that a transaction has asked for; 0 if none has.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    level: u32,
 }
 
 fn is_unused(catalog: &Catalog) -> bool {
@@ -440,9 +465,25 @@ impl GrantLedger {
         latest: impl Fn(&str) -> Option<Incarnation>,
     ) -> Result<(), GrantRefusal> {
         let mut record = self.records.get(resource).cloned().unwrap_or_default();
-        record.apply_entry(by, entry, &latest)?;
+        match self.copies.get_mut(resource) {
+            Some(copies) => {
+                let mut changed = copies.clone();
+                changed.apply_grant_entry(&mut record, by, entry, &latest)?;
+                *copies = changed;
+            }
+            None => record.apply_entry(by, entry, &latest)?,
+        }
         record.version += 1;
         self.records.insert(resource.to_owned(), record);
+        Ok(())
+    }
+
+    /// Validates an entry for a multi-copy resource, and applies it. After an error, the records are unchanged.
+    pub(crate) fn apply_copy_entry(&mut self, resource: &str, entry: &CopyEntry) -> Result<(), GrantRefusal> {
+        let records = self.records.get_mut(resource).zip(self.copies.get_mut(resource));
+        let (record, copies) = records.ok_or(GrantRefusal::NotHolder)?;
+        copies.apply_copy_entry(record, entry)?;
+        record.version += 1;
         Ok(())
     }
 
@@ -461,6 +502,10 @@ impl GrantLedger {
             }
             return;
         }
+        if let GrantChange::SetCopies { set } = change {
+            return self.set_copies(resource, set);
+        }
+        self.copies.remove(resource);
         // The new epoch ends the tenures on the old disks. The record stays, because nodes compare its versions.
         let forced = std::mem::take(&mut record.forced);
         *record = Record { epoch: record.epoch + 1, version: record.version, forced, ..Record::default() };
@@ -468,6 +513,23 @@ impl GrantLedger {
             record.counted = nodes.iter().map(|node| (node.clone(), latest(node).unwrap_or_default())).collect();
             record.generations.insert(0, GenerationChain { current: *generation, parents: Vec::new() });
         }
+    }
+
+    fn set_copies(&mut self, resource: &str, set: &CopySet) {
+        let Some(record) = self.records.get(resource) else { return };
+        match self.copies.get_mut(resource) {
+            Some(copies) => copies.change_set(record, set),
+            None => self.copies.extend(CopyRecord::start(record, set).map(|copies| (resource.to_owned(), copies))),
+        }
+    }
+
+    /// The catalog level that every member needs, as far as transactions have asked for one.
+    pub(crate) fn level(&self) -> u32 {
+        self.level
+    }
+
+    pub(crate) fn raise_level(&mut self, level: u32) {
+        self.level = self.level.max(level);
     }
 
     pub(crate) fn catalog(&self) -> &Catalog {
@@ -482,6 +544,12 @@ impl GrantLedger {
     #[must_use]
     pub fn record(&self, resource: &str) -> Option<&Record> {
         self.records.get(resource)
+    }
+
+    /// The additional record of a multi-copy resource; `None` under the two-copy rules.
+    #[must_use]
+    pub fn copies(&self, resource: &str) -> Option<&CopyRecord> {
+        self.copies.get(resource)
     }
 
     /// All records, sorted by resource name.

@@ -10,7 +10,7 @@ use std::fmt::Write;
 use crate::configuration::Role;
 use crate::effective;
 use crate::effective::OUT_OF_SYNC_SCORE;
-use crate::grants::{FailoverMethod, Record, goes_first};
+use crate::grants::{CopyRecord, FailoverMethod, Record, goes_first};
 use crate::plan::Plan;
 use crate::quorum::VoterSet;
 use crate::schedule;
@@ -158,7 +158,12 @@ pub fn forecast(state: &ClusterState, voting: &VoterSet, failures: &SimulatedFai
     }
     for (service, resource) in &records {
         let record = state.grants.record(resource).cloned().unwrap_or_default();
-        let _ = write!(text, "\n  * {resource}: {}", volume(&record, &partitions, promoted(&plan, service)));
+        let next = promoted(&plan, service);
+        let outcome = match state.grants.copies(resource).filter(|_| !record.counted.is_empty()) {
+            Some(copies) => multi_copy_volume(&record, copies, &partitions, next),
+            None => volume(&record, &partitions, next),
+        };
+        let _ = write!(text, "\n  * {resource}: {outcome}");
     }
     if left > 0 {
         let current = schedule(&effective::configuration(state), &effective::status(state, true), now);
@@ -180,6 +185,16 @@ fn plan(state: &ClusterState, partitions: &Partitions<'_>, now: Timestamp) -> Pl
             node.attributes
                 .extend(volumes.keys().map(|service| (format!("master-{service}"), OUT_OF_SYNC_SCORE.to_owned())));
         }
+    }
+    // The scores of a multi-copy volume depend on which other copies remain.
+    for (service, resource) in effective::granted_volumes(&configuration) {
+        let Some(copies) = state.grants.copies(&resource) else { continue };
+        for (name, node) in &mut status.nodes {
+            if partitions.failures.bad_disks.contains(name) && copies.set.has_copy(name) {
+                node.attributes.insert(effective::diskless_attribute(&resource), "true".into());
+            }
+        }
+        effective::copies::set_scores(state, &mut status, &service, &resource);
     }
     schedule(&configuration, &status, now)
 }
@@ -221,6 +236,35 @@ fn volume(record: &Record, partitions: &Partitions<'_>, next: Option<&str>) -> S
     match holder == Some(serving) {
         true => format!("{serving} continues to serve it; {safety}"),
         false => format!("{serving} takes over with every acknowledged write; {safety}"),
+    }
+}
+
+/// Describes which node would serve a multi-copy volume, and which copies would stay in the in-sync set.
+fn multi_copy_volume(record: &Record, copies: &CopyRecord, partitions: &Partitions<'_>, next: Option<&str>) -> String {
+    if partitions.quorate.is_empty() {
+        return "writes block until quorum is restored".into();
+    }
+    let serving = next.filter(|node| partitions.is_quorate(node));
+    let is_left = |node: &&str| {
+        let is_reached = serving.is_none_or(|serving| partitions.failures.can_reach(node, serving));
+        partitions.has_good_disk(node) && partitions.is_quorate(node) && is_reached
+    };
+    let members: Vec<&str> = record.counted.keys().map(String::as_str).collect();
+    let left: Vec<&str> = members.iter().copied().filter(is_left).collect();
+    let site = serving.and_then(|node| copies.set.site_of(node)).unwrap_or(copies.set.site);
+    let (nodes, count, minimum) = (left.join(" "), left.len(), copies.minimum(site));
+    match serving {
+        _ if count == 0 => {
+            format!("no node can serve it: all acknowledged writes are only on [ {} ]", members.join(" "))
+        }
+        _ if count < minimum => {
+            format!("writes block: they need {minimum} copies in sync, and only [ {nodes} ] would be")
+        }
+        None => format!("no node is allowed to serve it, although [ {nodes} ] would be in sync"),
+        Some(serving) if record.holder.as_ref().is_some_and(|holder| holder.node == serving) => {
+            format!("{serving} continues to serve it, with the copies on [ {nodes} ]")
+        }
+        Some(serving) => format!("{serving} takes over with every acknowledged write, and the copies on [ {nodes} ]"),
     }
 }
 

@@ -10,6 +10,7 @@ use crate::advice::AdviceGoal;
 use crate::configuration::{Configuration, Role};
 use crate::effective;
 use crate::effective::OUT_OF_SYNC_SCORE;
+use crate::effective::copies::{NO_HOST_NOTE, TOO_FEW_COPIES_NOTE, note_attribute};
 use crate::plan::{Placement, Plan, Reason, Task};
 use crate::status::{NodeStatus, Status, Timestamp, code};
 
@@ -105,6 +106,9 @@ fn in_sync_replica_command(status: &Status, plan: &Plan, service: &str, volume: 
     if is_new(status, service) {
         return Some(format!("{force}    (once, on the node whose disk is to count; {DATA_LOSS_WARNING})"));
     }
+    if let Some(command) = missing_copy_command(status, plan, service) {
+        return Some(with_last_resort(&command, volume));
+    }
     let is_fit = |node: &NodeStatus| node.attributes.get(&key).is_some_and(|score| score != OUT_OF_SYNC_SCORE);
     let fit = plan.nodes.iter().filter(|(name, _)| status.nodes.get(name).is_some_and(is_fit));
     let options: Vec<String> = fit.map(|(name, state)| node_online_command(name, state)).collect::<Option<_>>()?;
@@ -112,6 +116,18 @@ fn in_sync_replica_command(status: &Status, plan: &Plan, service: &str, volume: 
     let option = option
         .unwrap_or_else(|| format!("shimai why {volume}    (on the node that `shimai status` lists as up to date)"));
     Some(with_last_resort(&option, volume))
+}
+
+/// The command that brings a host back, if a multi-copy volume is not promoted because too few copies are online.
+fn missing_copy_command(status: &Status, plan: &Plan, service: &str) -> Option<String> {
+    let key = note_attribute(service);
+    let has_note = |node: &NodeStatus, note: &str| node.attributes.get(&key).is_some_and(|found| found == note);
+    if !status.nodes.values().any(|node| node.is_member && has_note(node, TOO_FEW_COPIES_NOTE)) {
+        return None;
+    }
+    let is_offline_host = |node: &NodeStatus| !node.is_member && !has_note(node, NO_HOST_NOTE);
+    let mut hosts = plan.nodes.iter().filter(|(name, _)| status.nodes.get(name).is_some_and(is_offline_host));
+    hosts.find_map(|(name, state)| node_online_command(name, state))
 }
 
 /// Adds what to do if the copy that `advice` brings back no longer exists.

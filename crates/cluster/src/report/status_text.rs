@@ -180,6 +180,11 @@ fn write_volumes(text: &mut String, state: &ClusterState) {
         let holder = record.holder.as_ref().map_or("nobody", |holder| &holder.node);
         let in_sync: Vec<&str> = record.counted.keys().map(String::as_str).collect();
         lines.push(format!("  * {resource}: granted to {holder}, up to date on [ {} ]", in_sync.join(" ")));
+        if let Some(copies) = state.grants.copies(resource) {
+            let nodes: Vec<&str> = copies.set.copies().map(|(node, _)| node).collect();
+            let minimum = copies.minimum(copies.serving_site(record));
+            lines.push(format!("    copies on [ {} ], of which writes need {minimum}", nodes.join(" ")));
+        }
     }
     for resource in state.configuration().map(effective::granted_volumes).unwrap_or_default().into_values() {
         if state.grants.record(&resource).is_none_or(|record| record.counted.is_empty()) {

@@ -112,8 +112,9 @@ impl Scheduler<'_> {
         let (service, attributes) = (self[leaf].name(), &self[node].attributes);
         let score = attributes.get(&format!("master-{service}")).and_then(|score| score.parse::<Score>().ok());
         let volume = effective::granted_volumes(self.configuration).remove(service);
+        let note = attributes.get(&effective::copies::note_attribute(service)).map(String::as_str);
         let stop_reason = match (score, volume) {
-            (Some(score), Some(_)) if score.may_run() => return "its copy is up to date".to_owned(),
+            (Some(score), Some(_)) if score.may_run() => return note.unwrap_or("its copy is up to date").to_owned(),
             (Some(score), None) if score.may_run() => {
                 return format!("its agent allows promotion there (score {score})");
             }
@@ -128,6 +129,7 @@ impl Scheduler<'_> {
             (_, Some(_)) => "its copy is not up to date",
             (_, None) => "its agent has set a negative promotion score",
         };
+        let stop_reason = note.unwrap_or(stop_reason);
         format!("it cannot be promoted there: {stop_reason}")
     }
 

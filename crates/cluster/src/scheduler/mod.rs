@@ -39,7 +39,7 @@ use super::status::{Status, Timestamp};
 use action_graph::ActionGraph;
 use colocation::ColocationGraph;
 use location_scores::LocationScore;
-pub(crate) use node_info::{IS_DC, STATUS_POSITION};
+pub(crate) use node_info::{IS_DC, STATUS_POSITION, is_true};
 use node_info::{NodeIndex, NodeInfo};
 use part::{Part, PartIndex};
 

@@ -94,7 +94,7 @@ impl NodeInfo {
     }
 }
 
-fn is_true(value: &str) -> bool {
+pub(crate) fn is_true(value: &str) -> bool {
     matches!(value.to_ascii_lowercase().as_str(), "true" | "on" | "yes" | "y" | "1")
 }
 

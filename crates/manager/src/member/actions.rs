@@ -22,7 +22,23 @@ impl MemberTask {
     pub(super) fn notify_controller(&mut self, event: controller::Event<'_>) {
         let mut actions = Vec::new();
         self.controller.handle((clock::now(), status::now()), &self.state, event, &mut actions);
+        self.publish_grant_views();
         actions.into_iter().for_each(|action| self.perform(action));
+    }
+
+    fn publish_grant_views(&mut self) {
+        let changed = self.controller.take_grant_views();
+        if changed.is_empty() {
+            return;
+        }
+        self.grant_views.send_modify(|views| {
+            for (resource, view) in changed {
+                match view {
+                    Some(view) => views.insert(resource, view),
+                    None => views.remove(&resource),
+                };
+            }
+        });
     }
 
     fn perform(&mut self, action: Action) {

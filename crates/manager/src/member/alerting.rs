@@ -69,6 +69,7 @@ impl MemberTask {
             && let Report::Attribute { node, name, value } = report
             && storage::resource_of(name).is_none()
             && name != shimai_cluster::catalog::CATALOG_ATTRIBUTE
+            && name != shimai_cluster::grants::COPIES_ATTRIBUTE
         {
             let alert_event = AlertEvent::of_attribute(&self.state, node, name, value.as_deref());
             self.raise_alerts(&alert_event);

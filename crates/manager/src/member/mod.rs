@@ -50,6 +50,7 @@ use shimai_cluster::quorum::TiebreakerState;
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_io::alarm::Alarm;
 use shimai_io::clock;
+use shimai_model::copies::{CopyReport, GrantView};
 use shimai_model::time::Instant;
 pub(super) use thread::ControllerThread;
 
@@ -120,6 +121,10 @@ pub(super) struct MemberContext {
     pub(super) results: watch::Sender<shimai_cluster::report::isolation::LocalResults>,
     /// What this daemon continues of the previous one.
     pub(super) resumption: Option<controller::Resumption>,
+    /// Publishes the view of each multi-copy resource.
+    pub(super) grant_views: watch::Sender<BTreeMap<String, GrantView>>,
+    /// Receives the reports of their replicas.
+    pub(super) copy_reports: mpsc::UnboundedReceiver<(String, CopyReport)>,
 }
 
 /// The state of the member task.
@@ -136,6 +141,7 @@ pub(super) struct MemberTask {
     rollouts: mpsc::UnboundedSender<MemberCall>,
     host: Arc<AgentHost>,
     controller: Controller,
+    grant_views: watch::Sender<BTreeMap<String, GrantView>>,
     fencing: FencingService,
     /// The nodes being fenced for a plan, each with the id of the plan's operation.
     fenced: BTreeMap<String, execution::OperationId>,
@@ -182,6 +188,8 @@ impl MemberTask {
             readiness,
             results,
             resumption,
+            grant_views,
+            mut copy_reports,
         } = context;
         let (events, mut inbox) = mpsc::unbounded_channel();
         let (lease_events, mut lease_inbox) = mpsc::unbounded_channel();
@@ -194,6 +202,7 @@ impl MemberTask {
         let mut member = Self {
             state: clone_watched(&mut states),
             controller: resumption.into_iter().fold(controller, Controller::with_resumption),
+            grant_views,
             consensus,
             node,
             events,
@@ -252,6 +261,7 @@ impl MemberTask {
                     overtaken.pop_front().into_iter().for_each(|call| member.on_call(call));
                 }
                 Some(replica_event) = replica_events.recv() => member.notify_controller(controller::Event::Word(replica_event)),
+                Some((resource, report)) = copy_reports.recv() => member.controller.on_copy_report(&resource, report),
                 Some(request) = requests.recv() => member.on_request(request),
                 Some(report) = reports.recv() => member.on_fencing(report),
                 Ok(()) = states.changed() => {}
@@ -276,6 +286,10 @@ impl MemberTask {
                 {
                     break;
                 }
+            }
+            // A report is only stored, so all that have arrived share one call of `settle`.
+            while let Ok((resource, report)) = copy_reports.try_recv() {
+                member.controller.on_copy_report(&resource, report);
             }
             // This marks the state as seen, so that it does not cause another call of `settle`.
             member.state = clone_watched(&mut states);

@@ -26,7 +26,6 @@ pub(super) use frame::{Frame, FrameKind};
 pub(super) use handshake::MemberDirectory;
 use handshake::{Hello, Rejection};
 use link::{MemberLink, Outgoing};
-use shimai_cluster::catalog::CATALOG_LEVEL;
 use shimai_cluster::state::{Charter, ClusterState, Incarnation, Member};
 use shimai_io::clock;
 use shimai_io::tcp::{self, SocketError, StreamOptions};
@@ -259,7 +258,7 @@ impl Transport {
 
     /// Refuses members whose programs cannot apply the catalog, once the state has one.
     pub(super) fn require_catalog_of(&self, state: &ClusterState) {
-        let level = if state.catalog().version > 0 { CATALOG_LEVEL } else { 0 };
+        let level = state.required_level();
         self.shared
             .directory
             .send_if_modified(|directory| std::mem::replace(&mut directory.catalog_level, level) != level);

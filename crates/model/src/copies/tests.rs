@@ -1,3 +1,5 @@
+//! Tests of copy sets and of the classification of generations.
+
 use super::*;
 
 /// A set whose hosts `n0`, `n1` ... have these sites.

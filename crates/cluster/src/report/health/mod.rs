@@ -12,6 +12,7 @@ use super::overview::Overview;
 use crate::catalog::PoolUsage;
 use crate::commands::draft;
 use crate::configuration::{Configuration, Role};
+use crate::grants::{CopyRecord, Record};
 use crate::plan::Reason;
 use crate::state::ClusterState;
 use crate::storage;
@@ -174,7 +175,7 @@ pub fn of_storage(
     }
     let mut found = Vec::new();
     for (resource, nodes) in &reports {
-        found.extend(of_link(resource, nodes, advice));
+        found.extend(of_link(state, resource, nodes, advice));
         for (node, condition) in nodes {
             found.extend(condition.problems.iter().filter_map(|problem| of_problem(resource, node, problem)));
         }
@@ -200,6 +201,7 @@ pub fn of_storage(
 
 /// Both nodes report a link that is down; it is one warning.
 fn of_link(
+    state: &ClusterState,
     resource: &str,
     nodes: &BTreeMap<&str, StorageCondition>,
     advice: ReplicaAdvice<'_>,
@@ -217,10 +219,14 @@ fn of_link(
         ));
     }
     let (node, peer) = reporting(StorageProblem::Disconnected)?;
+    let rule = match state.grants.copies(resource) {
+        Some(_) => "a copy that the Primary cannot reach misses new writes",
+        None => "new writes are stored on one node only",
+    };
     Some(warning(
         resource,
         format!("the replication link between {node} and {peer} is down"),
-        "new writes are stored on one node only",
+        rule,
         advice(resource, peer).unwrap_or_else(|| format!("shimai why {resource}    (on {node})")),
     ))
 }
@@ -279,6 +285,10 @@ fn of_grant(
         storage::StorageReport::stored(&state.status, node, resource).is_some_and(|report| !report.condition.is_up)
     };
     let replicas: Vec<&String> = record.counted.keys().filter(is_active).filter(|node| !is_down(node)).collect();
+    if let Some(copies) = state.grants.copies(resource) {
+        found.extend(of_copies(resource, (record, copies), &replicas, advice));
+        return found;
+    }
     let [only] = replicas[..] else { return found };
     let other = match nodes.get(only.as_str()) {
         Some(condition) => condition.peer.as_ref(),
@@ -292,6 +302,37 @@ fn of_grant(
             advice(resource, other).unwrap_or_else(|| format!("shimai why {resource}    (on {other})")),
         ));
     }
+    found
+}
+
+/// Warnings about the synchronous copies of a multi-copy volume. `in_use` has the members of the in-sync set that run.
+fn of_copies(
+    resource: &str,
+    (record, copies): (&Record, &CopyRecord),
+    in_use: &[&String],
+    advice: ReplicaAdvice<'_>,
+) -> Vec<HealthWarning> {
+    let site = copies.serving_site(record);
+    let is_missing = |node: &&str| !in_use.iter().any(|it| it == node) && !copies.is_leaving(record, node);
+    let missing = copies.set.copies().filter(|(_, host)| host.site == site).map(|(node, _)| node).filter(is_missing);
+    let mut found = Vec::new();
+    let (count, minimum) = (in_use.len(), copies.minimum(site));
+    if count < minimum {
+        found.push(warning(
+            resource,
+            format!("writes need {minimum} up-to-date copies, but the volume has {count} in use"),
+            "requests wait or fail, as on-no-quorum says, until enough copies are in sync",
+            format!("shimai why {resource}"),
+        ));
+    }
+    found.extend(missing.map(|node| {
+        warning(
+            resource,
+            format!("{node} has no up-to-date copy in use"),
+            "the volume survives fewer failures until that copy is in sync",
+            advice(resource, node).unwrap_or_else(|| format!("shimai why {resource}    (on {node})")),
+        )
+    }));
     found
 }
 

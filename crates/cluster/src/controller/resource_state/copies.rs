@@ -1,0 +1,254 @@
+//! The controller's side of a multi-copy resource: sends the grant view to the replica, and acts on its report.
+//!
+//! The lease and the promotion steps are those of a two-copy resource. The view replaces `Standing`, `Acquaint` and
+//! `Advance`, and the report replaces the replica's events. So a replica that runs other rules than the record names gets
+//! no cluster handshake, does not connect, and is never promoted.
+//!
+//! `grants::CopyTracker` decides the changes of the in-sync set.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{DISK_REPORT_TIMEOUT, GRANT_LAG_MAX};
+use crate::catalog::is_online;
+use crate::controller::orders::WaitingCall;
+use crate::controller::volumes::HandshakeData;
+use crate::controller::{Action, Controller, LogLevel};
+use crate::effective::diskless_attribute;
+use crate::grants::{CopyTracker, HolderEvent, TrackerAction, TrackerInput};
+use shimai_model::copies::{CopyReport, DiskFitness, GrantView};
+use shimai_model::time::Instant;
+
+/// The views that the caller has not taken yet.
+#[derive(Debug, Default)]
+pub(in crate::controller) struct GrantViews {
+    /// The number of the latest view of any resource. It is never reset, so a report of a stopped replica matches no view.
+    last_number: u64,
+    changed: BTreeMap<String, Option<GrantView>>,
+}
+
+/// The state of one resource under the multi-copy rules.
+#[derive(Debug, Default)]
+pub(super) struct MultiCopyState {
+    /// True from the `start` call to the `stop` call. A report at any other time is from a stopped replica.
+    is_started: bool,
+    /// When the resource came up.
+    up_at: Instant,
+    view: Option<GrantView>,
+    report: Option<CopyReport>,
+    tracker: CopyTracker,
+    /// The epoch of a grant that this node cannot use, and since when.
+    unusable_grant: Option<(u64, Instant)>,
+}
+
+impl MultiCopyState {
+    pub(super) fn on_start(&mut self) {
+        self.is_started = true;
+    }
+
+    /// Makes the replica get a new view, because it may be a new replica.
+    pub(super) fn on_up(&mut self, now: Instant) {
+        (self.up_at, self.view, self.unusable_grant) = (now, None, None);
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.tracker.next_deadline()
+    }
+
+    /// Whether a `promote` call may end, given that the replica is Primary. Services should not start while writes wait
+    /// for a catch-up, but a long one must not fail the promotion and start it again.
+    pub(super) fn may_end_promotion(&self, now: Instant, call: &WaitingCall) -> bool {
+        self.report.as_ref().is_none_or(|report| report.is_gate_open) || now.since(call.started_at) >= call.timeout / 2
+    }
+
+    /// The report, if the replica made it under the latest view.
+    fn current_report(&self) -> Option<&CopyReport> {
+        let number = self.view.as_ref()?.number;
+        self.report.as_ref().filter(|report| report.view_number == number)
+    }
+}
+
+impl Controller {
+    /// Returns the views that have changed, by resource. `None` means that the resource has stopped, or has no multi-copy
+    /// record any more. Call this after every [`handle`](Self::handle).
+    pub fn take_grant_views(&mut self) -> Vec<(String, Option<GrantView>)> {
+        std::mem::take(&mut self.grant_views.changed).into_iter().collect()
+    }
+
+    /// Stores the report of a multi-copy replica. It takes effect at the next [`Event::Look`](crate::controller::Event::Look).
+    pub fn on_copy_report(&mut self, resource: &str, report: CopyReport) {
+        if let Some(resource_state) = self.resource_states.get_mut(resource).filter(|it| it.multi_copy.is_started) {
+            resource_state.multi_copy.report = Some(report);
+        }
+    }
+
+    /// True if the grant record or the running replica follows the multi-copy rules.
+    pub(in crate::controller) fn is_multi_copy(&self, resource: &str) -> bool {
+        self.state.grants.copies(resource).is_some()
+            || self.resource_states.get(resource).is_some_and(|it| it.multi_copy.report.is_some())
+    }
+
+    /// Forgets the report and withdraws the view of a resource that stops. The tracker stays, because a proposal may be open.
+    pub(super) fn stop_multi_copy(&mut self, resource: &str) {
+        let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
+        (resource_state.multi_copy.is_started, resource_state.multi_copy.report) = (false, None);
+        self.publish_view(resource);
+    }
+
+    /// Runs the tracker, and then updates the view, which the tracker may have changed.
+    pub(super) fn settle_multi_copy(&mut self, resource: &str) {
+        let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
+        let MultiCopyState { tracker, report, .. } = &mut resource_state.multi_copy;
+        let action = tracker.settle(&TrackerInput {
+            now: self.now,
+            timing: self.timing,
+            node: &self.node,
+            incarnation: self.incarnation,
+            state: &self.state,
+            resource,
+            epoch: self.holder.epoch(resource),
+            report: report.as_ref(),
+        });
+        match action {
+            Some(TrackerAction::Propose(entry)) => self.actions.push(Action::Propose(entry)),
+            Some(TrackerAction::Release) => self.release_diskless(resource),
+            None => {}
+        }
+        self.publish_view(resource);
+    }
+
+    /// Queues the current view, unless it equals the last one.
+    fn publish_view(&mut self, resource: &str) {
+        let mut view = self.grant_view(resource);
+        let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
+        let MultiCopyState { view: last, tracker, .. } = &mut resource_state.multi_copy;
+        if let Some((view, last)) = view.as_mut().zip(last.as_ref()) {
+            view.number = last.number;
+        }
+        if view != *last {
+            if let Some(view) = &mut view {
+                self.grant_views.last_number += 1;
+                view.number = self.grant_views.last_number;
+            }
+            self.grant_views.changed.insert(resource.to_owned(), view.clone());
+            *last = view;
+        }
+        if let Some(view) = last {
+            tracker.on_view(view.number);
+        }
+    }
+
+    /// The view without its number. `None` unless the resource is up and has a multi-copy record.
+    fn grant_view(&self, resource: &str) -> Option<GrantView> {
+        let state = &*self.state;
+        let (copies, record) = (state.grants.copies(resource)?, state.grants.record(resource)?);
+        let resource_state = self.resource_states.get(resource)?;
+        // The applied log may be outdated until it shows this incarnation.
+        let is_log_current = state.start_of(&self.node) == Some(self.incarnation);
+        if !resource_state.is_up || resource_state.unprotected_service.is_some() || !is_log_current {
+            return None;
+        }
+        let tracker = &resource_state.multi_copy.tracker;
+        let HandshakeData { own, starts, epoch, counted } = self.handshake_data(resource);
+        let offline: BTreeSet<String> =
+            copies.set.hosts.keys().filter(|node| !is_online(state, node)).cloned().collect();
+        let minimum = copies.minimum(copies.serving_site(record));
+        let is_reachable =
+            |node: &&String| **node == self.node || !(offline.contains(*node) || tracker.is_unreachable(node));
+        let mut view = GrantView::default();
+        (view.handshake, view.starts, view.epoch) = (own, starts, epoch);
+        view.holder = record.holder.as_ref().map(|holder| holder.node.clone());
+        view.is_forced = record.forced.last().is_some_and(|forced| forced.epoch == epoch);
+        (view.set, view.generations) = (copies.set.clone(), copies.generations(record));
+        view.required = counted.iter().cloned().chain(tracker.joining(record).map(str::to_owned)).collect();
+        view.sources = record.candidates(|node| state.start_of(node)).into_iter().map(str::to_owned).collect();
+        view.has_minimum = counted.len() >= minimum;
+        view.lacks_quorum = !counted.is_empty() && counted.iter().filter(is_reachable).count() < minimum;
+        view.may_clear_uncompared = record.holder.is_some() && copies.merge_epoch == epoch;
+        (view.counted, view.offline) = (counted, offline);
+        Some(view)
+    }
+
+    /// Completes a waiting `Disk` step, or releases a grant under which the replica cannot become Primary. The resource is up.
+    pub(super) fn check_multi_copy_disk(&mut self, resource: &str) {
+        if self.resource_states.get(resource).is_some_and(|it| it.pending_disk_step.is_some()) {
+            // The replica must judge its disk by the record that has the grant.
+            self.publish_view(resource);
+        }
+        let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
+        let fitness = resource_state.multi_copy.current_report().map(|report| report.disk);
+        let is_known = fitness.is_some_and(|fitness| fitness != DiskFitness::Missing);
+        let Some((ticket, _)) = resource_state.pending_disk_step.take_if(|_| is_known) else {
+            return self.release_unusable_grant(resource, fitness);
+        };
+        let record = self.state.grants.record(resource).filter(|_| fitness == Some(DiskFitness::Usable));
+        let carried = record.map(|record| record.current());
+        if carried.is_none() {
+            self.log(
+                LogLevel::Error,
+                format!("{resource}: the local disk is not the in-sync copy: it is blank, reverted or unrelated"),
+            );
+        }
+        self.drive_holder(HolderEvent::Disk { ticket, carried });
+    }
+
+    /// Releases the grant if the disk stays unusable or unknown before the replica is Primary. That covers a disk which fails
+    /// after the `Disk` step. The node is not marked unfit, because the same disk may be attached again.
+    fn release_unusable_grant(&mut self, resource: &str, fitness: Option<DiskFitness>) {
+        let has_copy = self.state.grants.copies(resource).is_some_and(|copies| copies.set.has_copy(&self.node));
+        let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
+        let MultiCopyState { report, unusable_grant, .. } = &mut resource_state.multi_copy;
+        let primary_epoch = report.as_ref().and_then(|report| report.primary_epoch);
+        let is_stuck = |epoch: &u64| primary_epoch != Some(*epoch) && fitness != Some(DiskFitness::Usable);
+        let Some(epoch) = self.holder.epoch(resource).filter(is_stuck) else { return *unusable_grant = None };
+        let since = unusable_grant.filter(|(known, _)| *known == epoch).map_or(self.now, |(_, since)| since);
+        *unusable_grant = Some((epoch, since));
+        // A diskless host may still be connecting.
+        let timeout = if has_copy && fitness.is_some() { DISK_REPORT_TIMEOUT } else { GRANT_LAG_MAX };
+        if self.now.since(since) >= timeout {
+            self.release_diskless(resource);
+        }
+    }
+
+    /// Publishes whether this node is barred from promotion.
+    pub(super) fn report_multi_copy_disk(&mut self, resource: &str) {
+        if let Some(is_barred) = self.is_barred(resource) {
+            self.propose_attribute(&diskless_attribute(resource), is_barred.then(|| "true".to_owned()));
+        }
+    }
+
+    /// Whether this node could not serve although the record allows it. `None` while the replica has yet to apply a view,
+    /// because each change of the attribute aborts the running plan.
+    fn is_barred(&self, resource: &str) -> Option<bool> {
+        let (resource_state, copies) = (self.resource_states.get(resource)?, self.state.grants.copies(resource));
+        let is_diskless = copies.and_then(|it| it.set.hosts.get(&self.node)).is_some_and(|host| host.is_diskless);
+        if !is_diskless && !crate::catalog::is_in_sync(&self.state, resource, &self.node) {
+            return Some(false);
+        }
+        if !resource_state.is_up {
+            // A diskless host must connect before it can serve.
+            return Some(is_diskless);
+        }
+        let multi_copy = &resource_state.multi_copy;
+        match (copies, &multi_copy.report) {
+            // The replica runs the multi-copy rules, and the record the two-copy rules.
+            (None, _) => Some(true),
+            // The reverse, unless the first report is about to arrive.
+            (Some(_), None) => (self.now.since(multi_copy.up_at) >= DISK_REPORT_TIMEOUT).then_some(true),
+            (Some(_), Some(_)) => {
+                multi_copy.current_report().map(|report| report.disk != DiskFitness::Usable || report.has_lost_source)
+            }
+        }
+    }
+
+    /// The volumes that a forced grant names, each with generation 0: the replica compares its disks with the record itself.
+    /// `None` unless both follow the multi-copy rules and every disk is attached.
+    pub(super) fn volumes_to_force(&self, resource: &str) -> Option<BTreeMap<u16, u64>> {
+        let has_copy = self.state.grants.copies(resource)?.set.has_copy(&self.node);
+        let has_report = self.resource_states.get(resource)?.multi_copy.report.is_some();
+        let status = self.replicas.get(resource).filter(|status| !status.volumes.is_empty() && !status.lacks_disk())?;
+        (has_copy && has_report).then(|| status.volumes.keys().map(|number| (*number, 0)).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests;
