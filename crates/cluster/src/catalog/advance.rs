@@ -9,13 +9,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::copy_health::{has_other_good_copy, is_checked};
+use super::advance_copies::{advance_add, advance_remove, commit_convert};
+use super::copy_health::{can_spare, has_other_good_copy, is_checked};
+use super::copy_set::{last_forced_epoch, seed, single_site};
 use super::{
-    Edit, Failure, GrantChange, MountState, Operation, OperationKind, Snapshot, SnapshotPart, SnapshotState, Source,
-    Stage, Volume, VolumeCopy, format_size, holder, is_in_sync, is_online, resources,
+    Edit, Failure, GrantChange, MountState, Operation, OperationKind, Progress, Snapshot, SnapshotPart, SnapshotState,
+    Source, Stage, Volume, VolumeCopy, copy_set, format_size, holder, is_in_sync, is_online, resources,
 };
 use crate::report::timeline::StorageKind;
 use crate::state::ClusterState;
+use shimai_model::copies::CopySet;
 
 /// Commits or undoes every operation that is due, and drops the tombstones of nodes that have left the cluster.
 pub fn advance(edit: &mut Edit<'_>) {
@@ -37,6 +40,9 @@ fn advance_operation(edit: &mut Edit<'_>, name: &str, volume: Volume, operation:
         }
         return;
     }
+    if operation.kind == OperationKind::RemoveCopy {
+        return advance_remove(edit, name, volume, &operation);
+    }
     if let Some(node) = operation.nodes.keys().find(|node| !is_online(state, node)) {
         return undo(edit, name, node, &format!("{node} went offline"));
     }
@@ -45,12 +51,14 @@ fn advance_operation(edit: &mut Edit<'_>, name: &str, volume: Volume, operation:
             commit_grow(edit, name, volume, operation.size)
         }
         OperationKind::Replace => advance_replace(edit, name, volume, &operation),
+        OperationKind::AddCopy | OperationKind::ReplaceCopy => advance_add(edit, name, volume, &operation),
         _ if !operation.has_reached(Stage::Stopped) => {}
+        OperationKind::Convert => commit_convert(edit, name, volume, &operation),
         OperationKind::Create => commit_create(edit, name, volume, &operation),
         OperationKind::Rollback { snapshot, saved_as } => {
             commit_rollback(edit, name, volume, &operation, (&snapshot, saved_as))
         }
-        OperationKind::Grow | OperationKind::Delete { .. } => {}
+        OperationKind::Grow | OperationKind::RemoveCopy | OperationKind::Delete { .. } => {}
     }
 }
 
@@ -70,41 +78,54 @@ pub(super) fn undo(edit: &mut Edit<'_>, name: &str, node: &str, reason: &str) {
     edit.event(StorageKind::OperationUndone, name, node, reason);
 }
 
-/// The copies that an operation has built. They keep the replication addresses of the copies that they replace.
-fn new_copies(state: &ClusterState, volume: &Volume, operation: &Operation) -> BTreeMap<String, VolumeCopy> {
-    let copies = operation.nodes.iter().filter_map(|(node, progress)| {
-        let copy = VolumeCopy {
-            disk: progress.new_disk.clone()?,
-            node_id: progress.node_id,
-            minor: progress.minor,
-            member: state.members.get(node).map_or(0, |member| member.number),
-            address: volume.copies.get(node).and_then(|old| old.address),
-        };
-        Some((node.clone(), copy))
-    });
-    copies.collect()
+/// The copies that an operation has built.
+fn new_copies(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    operation: &Operation,
+) -> BTreeMap<String, VolumeCopy> {
+    let built = operation.nodes.iter().filter(|(_, progress)| progress.new_disk.is_some());
+    built.map(|(node, progress)| (node.clone(), new_copy(state, name, volume, node, progress))).collect()
+}
+
+/// The record of a new host, or of a host with a new disk, which keeps its replication address.
+pub(super) fn new_copy(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    node: &str,
+    progress: &Progress,
+) -> VolumeCopy {
+    VolumeCopy {
+        disk: progress.new_disk.clone().unwrap_or_default(),
+        node_id: progress.node_id,
+        minor: progress.minor,
+        member: state.members.get(node).map_or(0, |member| member.number),
+        address: progress.address.or_else(|| volume.copies.get(node)?.address),
+        forced_epoch: if volume.is_multi_copy { last_forced_epoch(state, name) } else { 0 },
+    }
 }
 
 /// Makes the disks that were built with data the in-sync set, so that the ordinary grant promotes one of them.
-fn seed_grant(edit: &mut Edit<'_>, name: &str, operation: &Operation) {
-    let nodes =
-        operation.nodes.iter().filter(|(_, it)| it.source != Source::Peer).map(|(node, _)| node.clone()).collect();
-    edit.change_grant(name, GrantChange::Seed { nodes, generation: operation.generation });
+fn seed_grant(edit: &mut Edit<'_>, name: &str, volume: &Volume, operation: &Operation, set: Option<CopySet>) {
+    let built = operation.nodes.iter().filter(|(_, it)| it.new_disk.is_some() && it.source != Source::Peer);
+    seed(edit, name, volume, (built.map(|(node, _)| node.clone()).collect(), operation.generation), set);
 }
 
-fn node_list(volume: &Volume) -> String {
+pub(super) fn node_list(volume: &Volume) -> String {
     volume.copies.keys().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
 fn commit_create(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation) {
-    volume.copies = new_copies(edit.state, &volume, operation);
+    volume.copies = new_copies(edit.state, name, &volume, operation);
     let mut commands = vec![resources::create_commands(name, &volume, volume.copies.len())];
     let formatted = volume.mount.as_ref().filter(|mount| mount.state != MountState::Unformatted);
     commands.extend(formatted.map(|mount| resources::mount_command(name, mount)));
     if let Err(error) = edit.configure(&commands.join("\n"), &format!("volume create {name}")) {
         return undo(edit, name, &node_list(&volume), &error.message);
     }
-    seed_grant(edit, name, operation);
+    seed_grant(edit, name, &volume, operation, volume.is_multi_copy.then(|| single_site(&volume.copies)));
     edit.event(StorageKind::VolumeCreated, name, &node_list(&volume), &format_size(volume.size));
     edit.catalog.volumes.insert(name.into(), volume);
 }
@@ -126,7 +147,7 @@ fn commit_rollback(
     (snapshot, saved_as): (&str, String),
 ) {
     let worth_saving = nodes_to_save(edit.state, name, operation);
-    let copies = new_copies(edit.state, &volume, operation);
+    let copies = new_copies(edit.state, name, &volume, operation);
     let mut saved = Snapshot {
         id: operation.id,
         at: edit.now,
@@ -144,7 +165,8 @@ fn commit_rollback(
         volume.snapshots.insert(saved_as, saved);
     }
     (volume.size, volume.needs_resize) = (operation.size, false);
-    seed_grant(edit, name, operation);
+    let set = copy_set(edit.state, name).cloned();
+    seed_grant(edit, name, &volume, operation, set);
     edit.event(StorageKind::RolledBack, name, &node_list(&volume), snapshot);
     edit.catalog.volumes.insert(name.into(), volume);
 }
@@ -162,7 +184,8 @@ fn nodes_to_save(state: &ClusterState, name: &str, operation: &Operation) -> BTr
     if nodes.iter().any(is_complete) {
         nodes.retain(is_complete);
     }
-    let count = if record.holder.is_some() { 1 } else { nodes.len() };
+    // A copy of a multi-copy volume is in the in-sync set during its catch-up too.
+    let count = if record.holder.is_some() || copy_set(state, name).is_some() { 1 } else { nodes.len() };
     nodes.into_iter().take(count).map(str::to_owned).collect()
 }
 
@@ -177,13 +200,21 @@ pub(super) fn replaced_copy<'a>(
 
 fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation) {
     let state = edit.state;
-    let Some((node, _)) = operation.nodes.iter().find(|(_, it)| it.new_disk.is_some()) else { return };
+    let Some((node, progress)) = operation.nodes.iter().find(|(_, it)| it.new_disk.is_some()) else { return };
     let has_other = |old: &String| volume.copies.keys().any(|other| other != old && is_in_sync(state, name, other));
-    let Some(old_node) = replaced_copy(state, &volume, node).map(|(old, _)| old.clone()).filter(has_other) else {
+    let old_node = progress.replaces.as_ref().or_else(|| Some(replaced_copy(state, &volume, node)?.0));
+    let Some(old_node) = old_node.cloned().filter(has_other) else {
         return undo(edit, name, node, &format!("{name} has no other copy that is in sync"));
     };
-    if is_checked(state, &volume, &old_node) && !has_other_good_copy(state, name, &volume, &old_node) {
+    let is_disk_present = old_node == *node && is_checked(state, &volume, &old_node);
+    if is_disk_present && !has_other_good_copy(state, name, &volume, &old_node) {
         return undo(edit, name, node, &format!("{name} has no other copy that is running and UpToDate"));
+    }
+    if is_disk_present && !can_spare(state, name, &volume, node) {
+        return undo(edit, name, node, &format!("{name} needs the copy on {node} for its minimum"));
+    }
+    if is_online(state, &old_node) && !operation.nodes.contains_key(&old_node) {
+        return undo(edit, name, node, &format!("{old_node} is online again"));
     }
     let is_held = state.grants.record(name).is_some_and(|record| record.holder.is_some());
     // A move to another node stops the remaining copy too, so no new grant could end that of a lost holder.
@@ -196,12 +227,14 @@ fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operatio
     }
     if is_in_sync(state, name, &old_node) {
         // A holder removes the stopped copy from the in-sync set itself, and so does the grant that replaces a lost holder.
-        if is_held {
+        // Below the minimum of a multi-copy volume, the holder drops a copy only when it has seen the blank disk.
+        if !is_held {
+            edit.change_grant(name, GrantChange::Uncount { node: old_node.clone() });
+        } else if is_disk_present || !volume.is_multi_copy {
             return;
         }
-        edit.change_grant(name, GrantChange::Uncount { node: old_node.clone() });
     }
-    let copies = new_copies(state, &volume, operation);
+    let copies = new_copies(state, name, &volume, operation);
     if let Some(old) = volume.copies.remove(&old_node) {
         edit.discard(&old_node, old.disk);
     }

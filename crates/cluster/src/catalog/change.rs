@@ -2,8 +2,11 @@
 //!
 //! A function that returns an error may have changed the edit, which the caller then drops.
 
+use std::collections::BTreeMap;
+
 use super::advance::{advance, discard_parts_on, replaced_copy, undo};
-use super::copy_health::{has_disk_problem, has_other_good_copy};
+use super::copy_health::{can_spare, has_disk_problem, has_other_good_copy};
+use super::copy_set::last_forced_epoch;
 use super::create::{
     check_has_source, check_node, check_pool, check_pool_on, check_room, check_unused_name, finished_snapshot,
     is_finished, new_operation, source_on,
@@ -11,7 +14,8 @@ use super::create::{
 use super::size::checked_size;
 use super::{
     Catalog, CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress,
-    SNAPSHOTS_MAX, Source, Stage, Volume, VolumeCopy, format_size, holder, is_in_sync, is_online, resources,
+    SNAPSHOTS_MAX, Source, Stage, Volume, VolumeCopy, format_size, holder, is_asynchronous, is_filled, is_in_sync,
+    is_online, resources,
 };
 use crate::report::timeline::StorageKind;
 
@@ -38,7 +42,8 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
     let mut operation = new_operation(edit, OperationKind::Grow, size);
     for (node, copy) in &volume.copies {
         check_copy_is_online(edit, name, node)?;
-        if !is_in_sync(edit.state, name, node) {
+        let is_current = if is_asynchronous(edit.state, name, node) { is_filled } else { is_in_sync };
+        if !is_current(edit.state, name, node) {
             let message =
                 format!("the copy of {name} on {node} is not in sync; try again when its resync has finished");
             return Err(CatalogError::new(message).next(format!("why {name}")));
@@ -89,6 +94,10 @@ pub fn plan_rollback(
         operation.nodes.insert(node.clone(), progress);
     }
     check_has_source(&operation, &source)?;
+    for node in volume.diskless_hosts.keys() {
+        check_node(edit.state, node)?;
+    }
+    operation.nodes.extend(prepared(volume.diskless_hosts.keys()));
     Ok((begin(edit, name, operation)?, saved_as))
 }
 
@@ -105,6 +114,10 @@ pub fn plan_replace(
 ) -> Result<u64, CatalogError> {
     let (state, volume) = (edit.state, idle_volume(edit, name)?);
     check_node(state, node)?;
+    if volume.is_multi_copy && !volume.copies.contains_key(node) {
+        let message = format!("{node} has no copy of {name}; to move a copy there, replace that copy");
+        return Err(CatalogError::usage(message).next(format!("volume replace-copy {name} OLD {node}")));
+    }
     let Some((old_node, copy)) = replaced_copy(state, &volume, node) else {
         let nodes = volume.copies.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         let message = format!(
@@ -123,25 +136,50 @@ pub fn plan_replace(
         );
         return Err(CatalogError::new(message).next(format!("why {name}")));
     }
+    if !can_spare(state, name, &volume, node) {
+        let message = format!(
+            "cannot replace the disk of {name} on {node}: without it, fewer copies than the minimum are in sync"
+        );
+        return Err(CatalogError::new(message).next(format!("why {name}")));
+    }
     check_managed(edit, name, &volume)?;
     check_pool(&edit.catalog, pool)?;
     check_pool_on(&edit.catalog, pool, node)?;
     check_room(&edit.catalog, offers, (pool, node), volume.size)?;
-    let mut operation = new_operation(edit, OperationKind::Replace, volume.size);
-    let minor = if old_node == node { copy.minor } else { free_minor(&edit.catalog, offers, node, copy.minor) };
-    operation.nodes.insert(node.into(), Progress { minor, ..successor(edit, name, pool, copy, Source::Peer) });
-    // A running resource cannot get another peer, so the remaining copy stops too.
-    for other in volume.copies.keys().filter(|other| old_node != node && *other != old_node) {
-        operation.nodes.insert(other.clone(), Progress { stage: Stage::Prepared, ..Progress::default() });
+    let progress = successor(edit, name, pool, copy, Source::Peer);
+    if old_node != node {
+        let minor = free_minor(&edit.catalog, offers, node, copy.minor);
+        return plan_pair_move(edit, name, &volume, old_node, (node, Progress { minor, ..progress }));
     }
+    let mut operation = new_operation(edit, OperationKind::Replace, volume.size);
+    operation.nodes.insert(node.into(), progress);
     begin(edit, name, operation)
 }
 
+/// Plans the move of a two-copy volume's copy from `old` to `node`. A running pair cannot get another peer, so all of it stops.
+pub(super) fn plan_pair_move(
+    edit: &mut Edit<'_>,
+    name: &str,
+    volume: &Volume,
+    old: &str,
+    (node, progress): (&str, Progress),
+) -> Result<u64, CatalogError> {
+    let mut operation = new_operation(edit, OperationKind::Replace, volume.size);
+    operation.nodes = prepared(volume.copies.keys().filter(|it| *it != old || is_online(edit.state, old)));
+    operation.nodes.insert(node.into(), progress);
+    begin(edit, name, operation)
+}
+
+/// The parts of nodes that only have to stop the volume.
+pub(super) fn prepared<'a>(nodes: impl IntoIterator<Item = &'a String>) -> BTreeMap<String, Progress> {
+    nodes.into_iter().map(|node| (node.clone(), Progress { stage: Stage::Prepared, ..Progress::default() })).collect()
+}
+
 /// Returns `preferred`, or another minor number if the node uses that one. A new disk resets the records of its minor.
-fn free_minor(catalog: &Catalog, offers: &NodeOffers, node: &str, preferred: u32) -> u32 {
+pub(super) fn free_minor(catalog: &Catalog, offers: &NodeOffers, node: &str, preferred: u32) -> u32 {
     let mut taken = offers.get(node).map(|offer| offer.minors.clone()).unwrap_or_default();
     for volume in catalog.volumes.values() {
-        taken.extend(volume.copies.get(node).map(|copy| copy.minor));
+        taken.extend(volume.host(node).map(|copy| copy.minor));
         taken.extend(volume.operation.as_ref().and_then(|it| it.nodes.get(node)).map(|progress| progress.minor));
     }
     [preferred].into_iter().chain(SPARE_MINOR_BASE..).find(|minor| !taken.contains(minor)).unwrap_or(preferred)
@@ -195,8 +233,7 @@ pub fn plan_delete(edit: &mut Edit<'_>, name: &str, keeps_disks: bool) -> Result
     }
     check_managed(edit, name, &volume)?;
     let mut operation = new_operation(edit, OperationKind::Delete { keeps_disks }, volume.size);
-    let prepared = |node: &String| (node.clone(), Progress { stage: Stage::Prepared, ..Progress::default() });
-    operation.nodes = volume.copies.keys().map(prepared).collect();
+    operation.nodes = prepared(volume.hosts().map(|(node, _)| node));
     let id = begin(edit, name, operation)?;
     advance(edit);
     Ok(Some(id))
@@ -214,6 +251,10 @@ pub fn record_adoption(edit: &mut Edit<'_>, name: &str, mut volume: Volume) -> R
         check_pool_on(&edit.catalog, &volume.pool, node)?;
         copy.member = edit.state.members.get(node).map_or(0, |member| member.number);
         (copy.disk.id, copy.disk.volume, copy.disk.pool) = (DiskId(edit.random()), name.into(), None);
+        copy.forced_epoch = if volume.is_multi_copy { last_forced_epoch(edit.state, name) } else { 0 };
+    }
+    if volume.is_multi_copy {
+        edit.require_copies_level();
     }
     (volume.id, volume.created) = (edit.random(), edit.now);
     let nodes = volume.copies.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -233,14 +274,14 @@ fn successor(edit: &mut Edit<'_>, name: &str, pool: &str, copy: &VolumeCopy, sou
     }
 }
 
-fn begin(edit: &mut Edit<'_>, name: &str, operation: Operation) -> Result<u64, CatalogError> {
+pub(super) fn begin(edit: &mut Edit<'_>, name: &str, operation: Operation) -> Result<u64, CatalogError> {
     let (id, volume) = (operation.id, edit.volume(name)?);
     (volume.operation, volume.failure) = (Some(operation), None);
     Ok(id)
 }
 
 /// A copy of the record of a volume that has no operation and no unfinished snapshot.
-fn idle_volume(edit: &Edit<'_>, name: &str) -> Result<Volume, CatalogError> {
+pub(super) fn idle_volume(edit: &Edit<'_>, name: &str) -> Result<Volume, CatalogError> {
     let volume = edit.catalog.volume(name)?;
     let command = match &volume.operation {
         Some(operation) => operation.kind.command(),
@@ -259,7 +300,7 @@ fn check_formatted(name: &str, volume: &Volume) -> Result<(), CatalogError> {
     }
 }
 
-fn check_copy_is_online(edit: &Edit<'_>, name: &str, node: &str) -> Result<(), CatalogError> {
+pub(super) fn check_copy_is_online(edit: &Edit<'_>, name: &str, node: &str) -> Result<(), CatalogError> {
     match is_online(edit.state, node) {
         true => Ok(()),
         false => {
@@ -269,7 +310,7 @@ fn check_copy_is_online(edit: &Edit<'_>, name: &str, node: &str) -> Result<(), C
     }
 }
 
-fn check_managed(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+pub(super) fn check_managed(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
     if resources::is_managed(&edit.configuration(), name, volume) {
         return Ok(());
     }

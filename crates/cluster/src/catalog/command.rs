@@ -1,5 +1,7 @@
 //! The commands on pools, volumes, snapshots and schedules, as the CLI sends them to the daemon.
 
+use core::net::SocketAddr;
+
 use serde::{Deserialize, Serialize};
 
 use super::{JobKind, PoolKind};
@@ -20,6 +22,13 @@ pub enum StorageCommand {
     Snapshot(SnapshotCommand),
     /// A command on a schedule.
     Schedule(ScheduleCommand),
+    /// `volume resync-snapshot`, which the resync handlers of a multi-copy volume run.
+    ResyncSnapshot {
+        /// The volume's name.
+        volume: String,
+        /// Whether the resync has finished. Otherwise it is about to begin.
+        has_finished: bool,
+    },
     /// Asks for all pools and volumes in JSON.
     Show {
         /// Whether to ask the nodes for the free space of their pools.
@@ -59,6 +68,9 @@ pub struct NewVolume {
     pub pool: Option<String>,
     /// The nodes for the copies. Empty lets the cluster choose.
     pub nodes: Vec<String>,
+    /// The number of copies. `None` means one on each of `nodes`, or two.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copies: Option<usize>,
     /// The directory at which the volume's file system is mounted.
     pub mount: Option<String>,
     /// The file system type.
@@ -67,6 +79,27 @@ pub struct NewVolume {
     pub vip: Option<String>,
     /// The `OPTION=VALUE` pairs.
     pub options: Vec<(String, String)>,
+}
+
+/// The arguments of `volume add-copy` and `volume replace-copy`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NewCopy {
+    /// The node that becomes a host.
+    pub node: String,
+    /// The pool. `None` means that of the replaced copy, or else that of the volume.
+    pub pool: Option<String>,
+    /// Whether the copy begins a new site.
+    pub is_asynchronous: bool,
+    /// Whether the host gets no disk.
+    pub is_diskless: bool,
+    /// A host of the site to join. `None` means the site of the replaced copy, or else the serving site.
+    pub site_of: Option<String>,
+    /// The replication address. `None` means the member's first address with the volume's port.
+    pub address: Option<SocketAddr>,
+    /// The node whose copy is removed when the new one has been filled.
+    pub replaces: Option<String>,
 }
 
 /// A command on a volume.
@@ -126,6 +159,37 @@ pub enum VolumeCommand {
         node: String,
         /// The pool of the new disk. `None` means that of the old one.
         pool: Option<String>,
+    },
+    /// The parsed command `volume add-copy` or `volume replace-copy`.
+    AddCopy {
+        /// The volume's name.
+        name: String,
+        /// The new host.
+        copy: NewCopy,
+    },
+    /// The parsed command `volume remove-copy`.
+    RemoveCopy {
+        /// The volume's name.
+        name: String,
+        /// The host to remove.
+        node: String,
+    },
+    /// The parsed command `volume move-site`.
+    MoveSite {
+        /// The volume's name.
+        name: String,
+        /// A host of the site that is to serve.
+        node: String,
+    },
+    /// The parsed command `volume convert --two-copy`.
+    Convert {
+        /// The volume's name.
+        name: String,
+    },
+    /// The parsed command `node evacuate`.
+    Evacuate {
+        /// The node that gives up all its copies.
+        node: String,
     },
     /// The parsed command `snapshot rollback`.
     Rollback {

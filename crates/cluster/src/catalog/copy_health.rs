@@ -3,7 +3,7 @@
 //! That set is not enough to justify deleting the other disk. A copy stays in it while the space of a grow is resynced,
 //! and nothing removes a copy whose disk is lost while the volume has no Primary.
 
-use super::{Volume, holder, is_in_sync, is_online};
+use super::{Volume, copy_set, holder, is_in_sync, is_online};
 use crate::state::ClusterState;
 use crate::storage::{StorageProblem, StorageReport};
 
@@ -22,16 +22,25 @@ pub(super) fn is_checked(state: &ClusterState, volume: &Volume, node: &str) -> b
     volume.copies.get(node).zip(state.members.get(node)).is_some_and(|(copy, member)| copy.member == member.number)
 }
 
+/// The nodes whose copies are online, in sync and not known to have a problem.
+pub(super) fn good_copies<'a>(state: &ClusterState, name: &str, volume: &'a Volume) -> Vec<&'a str> {
+    let is_good = |node: &&str| {
+        is_online(state, node) && is_in_sync(state, name, node) && !has_disk_problem(state, name, volume, node)
+    };
+    volume.copies.keys().map(String::as_str).filter(is_good).collect()
+}
+
+/// Whether stopping the copy on `node` would not bring a multi-copy volume below its minimum.
+pub(super) fn can_spare(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> bool {
+    let good = good_copies(state, name, volume);
+    copy_set(state, name).is_none_or(|set| !good.contains(&node) || good.len() > set.minimum(set.site))
+}
+
 /// Whether a copy other than the one on `node` is in sync, running and UpToDate, so that it could serve alone.
 pub(super) fn has_other_good_copy(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> bool {
     let is_running = |other: &str| {
         holder(state, name) == Some(other)
             || StorageReport::stored(&state.status, other, name).is_some_and(|report| report.condition.is_up)
     };
-    volume.copies.keys().filter(|other| *other != node).any(|other| {
-        is_online(state, other)
-            && is_in_sync(state, name, other)
-            && is_running(other)
-            && !has_disk_problem(state, name, volume, other)
-    })
+    good_copies(state, name, volume).into_iter().any(|other| other != node && is_running(other))
 }

@@ -7,17 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::size::checked_size;
 use super::{
     Catalog, CatalogError, DEFAULT_POOL, Edit, Mount, MountState, NewVolume, Operation, OperationKind, PoolUsage,
-    Progress, Snapshot, SnapshotState, Source, Stage, VOLUMES_MAX, Volume, check_name, format_size, is_online,
-    resources,
+    Progress, Snapshot, SnapshotState, Source, Stage, VOLUMES_MAX, Volume, check_name, format_size,
+    is_multi_copy_option, is_online, resources,
 };
 use crate::address::parameters::VipParameters;
 use crate::configuration::Configuration;
 use crate::state::{ClusterState, MemberKind};
 use crate::volume_users;
+use shimai_model::copies::COPIES_MAX;
 use shimai_model::names;
 
-/// The number of copies of a volume.
-const COPIES: usize = 2;
+/// The number of copies of a volume without `--copies`, and the smallest.
+const COPIES_MIN: usize = 2;
 
 /// A volume in slot N has the minor number `MINOR_BASE + N` and the port `PORT_BASE + N`.
 const SLOTS: u16 = 1000;
@@ -87,8 +88,8 @@ pub fn check_new_volume(edit: &Edit<'_>, request: &NewVolume, origin: Origin<'_>
         ),
         Origin::Snapshot { volume, snapshot } => {
             let (size, source) = (finished_snapshot(catalog, volume, snapshot)?.size, catalog.volume(volume)?);
-            // The options of an adopted volume may configure its own TLS.
-            let options = source.options.iter().filter(|(name, _)| *name != "net.tls");
+            // The options of an adopted volume may configure its own TLS, and the quorum options fit its own copies.
+            let options = source.options.iter().filter(|(name, _)| *name != "net.tls" && !is_multi_copy_option(name));
             let options = options.map(|(name, value)| (name.clone(), value.clone())).collect();
             (
                 Volume { size, pool: source.pool.clone(), options, uses_member_tls: true, ..Volume::default() },
@@ -99,8 +100,10 @@ pub fn check_new_volume(edit: &Edit<'_>, request: &NewVolume, origin: Origin<'_>
     volume.pool = request.pool.clone().unwrap_or(volume.pool);
     check_pool(catalog, &volume.pool)?;
     (volume.mount, volume.vip) = (new_mount(request, volume.size, source)?, request.vip.clone());
+    let copies = copy_count(request)?;
+    volume.is_multi_copy = copies > COPIES_MIN;
     check_named_nodes(edit, request, &volume.pool)?;
-    check_resources(edit, name, &volume)?;
+    check_resources(edit, name, &volume, copies)?;
     Ok(volume)
 }
 
@@ -108,7 +111,7 @@ pub fn check_new_volume(edit: &Edit<'_>, request: &NewVolume, origin: Origin<'_>
 /// edit.
 ///
 /// # Errors
-/// There are no two nodes that can take a copy.
+/// Too few nodes can take a copy.
 pub fn plan_create(
     edit: &mut Edit<'_>,
     request: &NewVolume,
@@ -141,6 +144,9 @@ pub fn plan_create(
     }
     if let Some(snapshot) = &snapshot {
         check_has_source(&operation, snapshot)?;
+    }
+    if volume.is_multi_copy || volume.rebuild_after_seconds.is_some() {
+        edit.require_copies_level();
     }
     let id = operation.id;
     (volume.id, volume.port, volume.created, volume.operation) = (id, PORT_BASE + slot, edit.now, Some(operation));
@@ -316,12 +322,21 @@ fn mount_point(text: &str) -> Result<String, CatalogError> {
     Ok(directory)
 }
 
-fn check_named_nodes(edit: &Edit<'_>, request: &NewVolume, pool: &str) -> Result<(), CatalogError> {
-    if !request.nodes.is_empty()
-        && (request.nodes.len() != COPIES || BTreeSet::from_iter(&request.nodes).len() != COPIES)
-    {
-        return Err(CatalogError::usage("a volume has two copies, so --nodes needs two different nodes"));
+/// The number of copies that a request asks for.
+fn copy_count(request: &NewVolume) -> Result<usize, CatalogError> {
+    let (named, different) = (request.nodes.len(), BTreeSet::from_iter(&request.nodes).len());
+    let copies = request.copies.unwrap_or(different.max(COPIES_MIN));
+    if !(COPIES_MIN..=COPIES_MAX).contains(&copies) {
+        return Err(CatalogError::usage(format!("a volume has {COPIES_MIN} to {COPIES_MAX} copies, not {copies}")));
     }
+    match copies {
+        _ if named == 0 || named == copies && different == copies => Ok(copies),
+        COPIES_MIN => Err(CatalogError::usage("a volume has two copies, so --nodes needs two different nodes")),
+        _ => Err(CatalogError::usage(format!("--nodes needs {copies} different nodes, one for each copy"))),
+    }
+}
+
+fn check_named_nodes(edit: &Edit<'_>, request: &NewVolume, pool: &str) -> Result<(), CatalogError> {
     request
         .nodes
         .iter()
@@ -354,7 +369,7 @@ fn check_address(edit: &Edit<'_>, configuration: &Configuration, vip: &str) -> R
 }
 
 /// Checks that the cluster resources of a new volume can be created.
-fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume, copies: usize) -> Result<(), CatalogError> {
     let configuration = edit.configuration();
     let provider = volume_users::providers(&configuration).get(name).map(|it| (*it).to_owned());
     let user = || volume_users::uses(&configuration).into_iter().find(|it| it.resource == name).map(|it| it.user);
@@ -367,7 +382,7 @@ fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), C
     if let Some(vip) = &volume.vip {
         check_address(edit, &configuration, vip)?;
     }
-    let mut commands = vec![resources::create_commands(name, volume, COPIES)];
+    let mut commands = vec![resources::create_commands(name, volume, copies)];
     if let Some(mount) = &volume.mount {
         let is_same = |other: &str| other.trim_end_matches('/') == mount.directory;
         let is_unmounted_rival = |it: &Volume| it.mount.as_ref().is_some_and(|it| is_same(&it.directory));
@@ -384,7 +399,60 @@ fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), C
     })
 }
 
+/// The free space in a pool of a node that can take a disk of `size` bytes, and run it.
+fn free_space(
+    edit: &Edit<'_>,
+    configuration: &Configuration,
+    (pool, node): (&str, &str),
+    size: u64,
+    offers: &NodeOffers,
+) -> Result<u64, CatalogError> {
+    check_node(edit.state, node)?;
+    check_pool_on(&edit.catalog, pool, node)?;
+    check_schedulable(edit.state, configuration, node)?;
+    check_room(&edit.catalog, offers, (pool, node), size)
+}
+
+/// Checks that the scheduler may start a volume on a node.
+pub(super) fn check_schedulable(
+    state: &ClusterState,
+    configuration: &Configuration,
+    node: &str,
+) -> Result<(), CatalogError> {
+    if resources::has_flag(configuration, node, "standby") || state.leaving.contains(node) {
+        return Err(CatalogError::new(format!("{node} is in standby or is leaving the cluster")).next("node list"));
+    }
+    if configuration.options.is_maintained || resources::has_flag(configuration, node, "maintenance") {
+        return Err(CatalogError::new(format!("{node} is in maintenance, so the cluster starts nothing there"))
+            .next("node list"));
+    }
+    Ok(())
+}
+
+/// The nodes that can become a host of the volume with a disk in `pool`, best first, and the objections of the others.
+///
 /// Prefers nodes that have the snapshot of a clone, then those with the most free space, then those with the fewest volumes.
+pub(super) fn candidates(
+    edit: &Edit<'_>,
+    volume: &Volume,
+    pool: &str,
+    snapshot: Option<&Snapshot>,
+    offers: &NodeOffers,
+) -> (Vec<String>, Vec<CatalogError>) {
+    let (configuration, mut candidates, mut objections) = (edit.configuration(), Vec::new(), Vec::new());
+    for node in configuration.nodes.iter().map(|node| &node.name).filter(|node| volume.host(node).is_none()) {
+        let lacks_snapshot = snapshot.is_some_and(|snapshot| !snapshot.parts.contains_key(node));
+        let volumes = edit.catalog.volumes.values().filter(|it| it.copies.contains_key(node)).count();
+        match free_space(edit, &configuration, (pool, node), volume.size, offers) {
+            // Small differences in free space are noise, and must not outweigh the number of volumes.
+            Ok(free) => candidates.push((lacks_snapshot, Reverse(free >> 26), volumes, node.clone())),
+            Err(objection) => objections.push(objection),
+        }
+    }
+    candidates.sort();
+    (candidates.into_iter().map(|(.., node)| node).collect(), objections)
+}
+
 fn choose_nodes(
     edit: &Edit<'_>,
     request: &NewVolume,
@@ -392,46 +460,28 @@ fn choose_nodes(
     snapshot: Option<&Snapshot>,
     offers: &NodeOffers,
 ) -> Result<Vec<String>, CatalogError> {
-    let (catalog, configuration) = (&edit.catalog, edit.configuration());
-    let free_space = |node: &str| {
-        check_node(edit.state, node)?;
-        check_pool_on(catalog, &volume.pool, node)?;
-        if resources::has_flag(&configuration, node, "standby") || edit.state.leaving.contains(node) {
-            return Err(CatalogError::new(format!("{node} is in standby or is leaving the cluster")).next("node list"));
-        }
-        if configuration.options.is_maintained || resources::has_flag(&configuration, node, "maintenance") {
-            return Err(CatalogError::new(format!("{node} is in maintenance, so the cluster starts nothing there"))
-                .next("node list"));
-        }
-        check_room(catalog, offers, (&volume.pool, node), volume.size)
-    };
     if !request.nodes.is_empty() {
-        return request.nodes.iter().map(|node| free_space(node).map(|_| node.clone())).collect();
-    }
-    let (mut candidates, mut objections) = (Vec::new(), Vec::new());
-    for node in configuration.nodes.iter().map(|node| &node.name) {
-        let lacks_snapshot = snapshot.is_some_and(|snapshot| !snapshot.parts.contains_key(node));
-        let volumes = catalog.volumes.values().filter(|it| it.copies.contains_key(node)).count();
-        match free_space(node) {
-            // Small differences in free space are noise, and must not outweigh the number of volumes.
-            Ok(free) => candidates.push((lacks_snapshot, Reverse(free >> 26), volumes, node.clone())),
-            Err(objection) => objections.push(objection),
+        let configuration = edit.configuration();
+        for node in &request.nodes {
+            free_space(edit, &configuration, (&volume.pool, node), volume.size, offers)?;
         }
+        return Ok(request.nodes.clone());
     }
-    candidates.sort();
-    if candidates.len() >= COPIES {
-        return Ok(candidates.into_iter().take(COPIES).map(|(.., node)| node).collect());
+    let (name, copies) = (&request.name, copy_count(request)?);
+    let (nodes, objections) = candidates(edit, volume, &volume.pool, snapshot, offers);
+    let found = nodes.len();
+    if found >= copies {
+        return Ok(nodes.into_iter().take(copies).collect());
     }
-    let name = &request.name;
-    let Some(next) = objections.first().map(|first| first.next.clone()) else {
-        let message = format!("cannot create {name}: a volume needs two nodes, and the cluster has only one");
-        return Err(CatalogError::new(message).next("cluster token"));
-    };
     let reasons = objections.iter().map(|it| it.message.as_str()).collect::<Vec<_>>().join("\n");
-    Err(CatalogError {
-        next,
-        ..CatalogError::new(format!("cannot create {name}: fewer than two nodes can take a copy\n{reasons}"))
-    })
+    let message = match (copies, objections.is_empty()) {
+        (COPIES_MIN, true) => format!("cannot create {name}: a volume needs two nodes, and the cluster has only one"),
+        (COPIES_MIN, false) => format!("cannot create {name}: fewer than two nodes can take a copy\n{reasons}"),
+        (_, true) => format!("cannot create {name}: {copies} copies need {copies} nodes, and the cluster has {found}"),
+        (_, false) => format!("cannot create {name}: fewer than {copies} nodes can take a copy\n{reasons}"),
+    };
+    let next = objections.first().map_or_else(|| Some("cluster token".into()), |first| first.next.clone());
+    Err(CatalogError { next, ..CatalogError::new(message) })
 }
 
 /// The next slot whose minor number and port are free on all nodes that replied. The search goes round, so that a new volume does not get
@@ -440,8 +490,8 @@ fn free_slot(catalog: &Catalog, offers: &NodeOffers) -> Result<u16, CatalogError
     let mut ports: BTreeSet<u16> = offers.values().flat_map(|offer| &offer.ports).copied().collect();
     let mut minors: BTreeSet<u32> = offers.values().flat_map(|offer| &offer.minors).copied().collect();
     for volume in catalog.volumes.values() {
-        ports.extend(volume.copies.values().filter_map(|copy| Some(copy.address?.port())).chain([volume.port]));
-        minors.extend(volume.copies.values().map(|copy| copy.minor));
+        ports.extend(volume.hosts().filter_map(|(_, copy)| Some(copy.address?.port())).chain([volume.port]));
+        minors.extend(volume.hosts().map(|(_, copy)| copy.minor));
     }
     let is_free =
         |slot: &u16| !ports.contains(&(PORT_BASE + slot)) && !minors.contains(&(MINOR_BASE + u32::from(*slot)));

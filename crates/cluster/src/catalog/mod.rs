@@ -3,7 +3,7 @@
 //! The catalog holds the desired state, and each node reconciles its disks towards it.
 //!
 //! ```text
-//! command ─▶ plan (`create`, `change`) ─▶ Operation ─▶ due_steps on each node ─▶ record_step ─▶ advance: commit or undo
+//! command ─▶ plan (`create`, `change`, `change_copies`) ─▶ Operation ─▶ due_steps on each node ─▶ record_step ─▶ advance: commit or undo
 //! ```
 //!
 //! Every decision is a pure function on an [`Edit`], which becomes one log entry (`transaction`).
@@ -14,15 +14,20 @@
 //! Not here: disks and processes (`daemon`), and proposing entries (`manager`). `docs/dev/volumes.md` has the protocol.
 
 mod advance;
+mod advance_copies;
 mod change;
+mod change_copies;
 mod command;
 mod copy_health;
+mod copy_set;
 mod create;
 mod edit;
 mod error;
+mod interval;
 pub(crate) mod placement;
 mod pools;
 mod resources;
+mod resync_snapshots;
 mod schedules;
 mod size;
 mod snapshots;
@@ -33,15 +38,22 @@ pub(crate) mod transaction;
 mod types;
 
 pub use advance::advance;
+pub use advance_copies::{advance_copies, has_due_copy_changes};
 pub use change::{plan_delete, plan_grow, plan_replace, plan_rollback, record_adoption};
-pub use command::{
-    NewVolume, PoolCommand, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
+pub use change_copies::{
+    check_site_is_known, choose_replacement, copy_pool, plan_add_copy, plan_convert, plan_move_site, plan_remove_copy,
 };
+pub use command::{
+    NewCopy, NewVolume, PoolCommand, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
+};
+pub use copy_set::{QUORUM_OPTIONS, copy_set, is_asynchronous, is_filled, is_leaving, is_multi_copy_option};
 pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, plan_create};
 pub use edit::Edit;
 pub use error::{CatalogError, check_name};
+pub use interval::{format_interval, parse_interval};
 pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
 pub use resources::{address_service, check_volumes_are_kept, mount_service, volume_service};
+pub use resync_snapshots::{begin_resync_snapshot, due_resync_snapshot, finish_resync, has_resync_to_finish};
 pub use schedules::{
     claim_job, claimed_by, delete_schedule, expired_snapshots, finish_job, job_name, job_runner, new_schedule,
     next_job, set_schedule,
@@ -55,8 +67,8 @@ pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_
 pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, can_apply};
 pub use types::{
     Catalog, DEFAULT_POOL, Disk, DiskId, Failure, JobKind, Mount, MountState, Operation, OperationKind, Pool, PoolKind,
-    PoolUsage, Progress, SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotPart, SnapshotState, Source, Stage, Tombstone,
-    VOLUMES_MAX, Volume, VolumeCopy,
+    PoolUsage, Progress, SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotPart, SnapshotState, Source, Stage, StoppedDisk,
+    Tombstone, VOLUMES_MAX, Volume, VolumeCopy,
 };
 
 use crate::state::ClusterState;

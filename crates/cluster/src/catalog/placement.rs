@@ -36,21 +36,25 @@ pub(crate) fn add_bans(configuration: &mut Configuration, state: &ClusterState) 
 }
 
 fn ban_reason(state: &ClusterState, volume: &Volume, node: &str) -> Option<&'static str> {
-    let Some(copy) = volume.copies.get(node) else { return Some("has-no-copy") };
+    if volume.host(node).is_none() {
+        return Some("has-no-copy");
+    }
     match volume.operation.as_ref().filter(|operation| operation.stops_on(node)).map(|operation| &operation.kind) {
         Some(OperationKind::Rollback { .. }) => Some("is-being-rolled-back"),
         Some(OperationKind::Delete { .. }) => Some("is-being-deleted"),
+        Some(OperationKind::AddCopy | OperationKind::ReplaceCopy) => Some("restarts-for-a-new-copy"),
+        Some(OperationKind::RemoveCopy) => Some("is-being-removed"),
+        Some(OperationKind::Convert) => Some("is-being-converted"),
         Some(_) => Some("gets-a-new-disk"),
         // A start without the disk would fail, and that failure would outlast the replacement of the disk.
-        None => (state.members.get(node)?.number != copy.member).then_some("has-an-unchecked-disk"),
+        None => (state.members.get(node)?.number != volume.copies.get(node)?.member).then_some("has-an-unchecked-disk"),
     }
 }
 
 /// Whether a change of a volume's record can change its bans.
 pub(super) fn differs(before: Option<&Volume>, after: Option<&Volume>) -> bool {
     fn allowed(volume: Option<&Volume>) -> BTreeMap<&String, u64> {
-        let copies =
-            volume.into_iter().flat_map(|volume| volume.copies.iter().filter(|(node, _)| volume.may_run_on(node)));
+        let copies = volume.into_iter().flat_map(|volume| volume.hosts().filter(|(node, _)| volume.may_run_on(node)));
         copies.map(|(node, copy)| (node, copy.member)).collect()
     }
     allowed(before) != allowed(after)

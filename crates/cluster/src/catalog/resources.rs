@@ -55,6 +55,12 @@ pub(super) fn create_commands(name: &str, volume: &Volume, copies: usize) -> Str
     lines.join("\n")
 }
 
+/// The command that sets the number of the volume's instances. `None` if they are not limited, or the limit is that already.
+pub(super) fn clone_max_command(configuration: &Configuration, name: &str, hosts: usize) -> Option<String> {
+    let clone = draft::root(&configuration.services, &volume_service(configuration, name)?)?;
+    (clone.meta.clone_max? != hosts).then(|| format!("resource meta {} clone-max={hosts}", clone.id))
+}
+
 /// The command that creates the mount resource. It never formats: the file system exists when this is committed.
 pub(super) fn mount_command(name: &str, mount: &Mount) -> String {
     let options = mount.options.as_ref().map(|options| format!(" options={}", quoted(options))).unwrap_or_default();
@@ -104,7 +110,7 @@ pub(super) fn is_managed(configuration: &Configuration, name: &str, volume: &Vol
         let services = [draft::find(&configuration.services, &id), draft::root(&configuration.services, &id)];
         metas.extend(services.into_iter().flatten().map(|service| service.meta.clone()));
     }
-    let nodes = configuration.nodes.iter().filter(|node| volume.copies.contains_key(&node.name));
+    let nodes = configuration.nodes.iter().filter(|node| volume.host(&node.name).is_some());
     !configuration.options.is_maintained
         && metas.iter().all(|meta| meta.is_managed != Some(false) && meta.is_maintained != Some(true))
         && nodes.map(|node| &node.name).all(|node| !has_flag(configuration, node, "maintenance"))

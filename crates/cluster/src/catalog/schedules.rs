@@ -4,7 +4,7 @@
 //! one. A node claims a run in a transaction, so only one node starts it. The claim of a daemon that has stopped is
 //! void, and its run is due again.
 
-use super::{CatalogError, Edit, JobKind, Schedule, SnapshotState, Volume, holder, is_online};
+use super::{CatalogError, Edit, JobKind, Schedule, SnapshotState, Volume, copy_set, holder, is_online};
 use crate::report::timeline::StorageKind;
 use crate::state::ClusterState;
 use crate::status::Timestamp;
@@ -88,10 +88,13 @@ pub fn delete_schedule(edit: &mut Edit<'_>, volume: &str, job: JobKind) -> Resul
 }
 
 /// The node that runs a volume's jobs: an in-sync Secondary if there is one, else the Primary. `None` while the volume
-/// has no Primary.
+/// has no Primary. A multi-copy volume prefers its Primary, where a verify must run, unless that is diskless.
 #[must_use]
 pub fn job_runner<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a str> {
     let primary = holder(state, volume).filter(|node| is_online(state, node))?;
+    if copy_set(state, volume).is_some_and(|set| set.has_copy(primary)) {
+        return Some(primary);
+    }
     let mut in_sync = state.grants.record(volume)?.counted.iter();
     let secondary = in_sync.find(|(node, incarnation)| *node != primary && is_running(state, node, **incarnation));
     Some(secondary.map_or(primary, |(node, _)| node.as_str()))
@@ -124,14 +127,21 @@ fn due_time(schedule: &Schedule, now: Timestamp) -> Timestamp {
 #[must_use]
 pub fn next_job(state: &ClusterState, volume: &str, node: &str, now: Timestamp) -> Option<(Timestamp, JobKind)> {
     let record = state.catalog().volumes.get(volume).filter(|it| it.operation.is_none() && !it.needs_resize)?;
-    let runner = job_runner(state, volume).filter(|runner| *runner == node)?;
+    let (is_runner, is_primary) = (job_runner(state, volume)? == node, holder(state, volume) == Some(node));
     let is_claimed = |job| record.schedules.get(&job).is_some_and(|it| claimed_by(state, it).is_some());
     let may_start = |job: &JobKind| match job {
-        // Verify needs a peer, and the Primary is the runner only if there is none.
-        JobKind::Verify => !is_claimed(JobKind::Verify) && holder(state, volume) != Some(runner),
+        JobKind::Verify if is_claimed(JobKind::Verify) => false,
+        JobKind::Verify if record.is_multi_copy => {
+            is_primary && state.grants.record(volume).is_some_and(|grant| grant.counted.len() > 1)
+        }
+        // Verify needs a peer, and the Primary of a pair is the runner only if there is none.
+        JobKind::Verify => is_runner && !is_primary,
         // Both can need the checkpoint image, of which a volume has one.
         JobKind::Snapshot | JobKind::Backup => {
-            !is_claimed(JobKind::Snapshot) && !is_claimed(JobKind::Backup) && !has_unfinished_snapshot(record)
+            is_runner
+                && !is_claimed(JobKind::Snapshot)
+                && !is_claimed(JobKind::Backup)
+                && !has_unfinished_snapshot(record)
         }
     };
     record.schedules.iter().filter(|(job, _)| may_start(job)).map(|(job, it)| (due_time(it, now), *job)).min()

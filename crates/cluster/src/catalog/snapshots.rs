@@ -10,9 +10,10 @@
 use std::collections::BTreeMap;
 
 use super::create::is_finished;
+use super::resync_snapshots::RESYNC_PREFIX;
 use super::{
     CatalogError, DiskId, Edit, Failure, MountState, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, check_name,
-    holder, is_in_sync, is_online,
+    copy_set, holder, is_in_sync, is_online,
 };
 use crate::report::timeline::StorageKind;
 use crate::state::{ClusterState, Incarnation};
@@ -31,7 +32,7 @@ pub struct Capture {
     pub pause_micros: u64,
 }
 
-/// Plans a snapshot with a part on each online node whose copy is in sync, and returns its id.
+/// Plans a snapshot with a part on each online node whose copy is in sync and in the site of the Primary, and returns its id.
 ///
 /// # Errors
 /// The name is invalid or in use, the volume is busy or not served, or it has too many snapshots.
@@ -42,6 +43,11 @@ pub fn request_snapshot(
     is_scheduled: bool,
 ) -> Result<u64, CatalogError> {
     check_name("snapshot", name)?;
+    if name.starts_with(RESYNC_PREFIX) && copy_set(edit.state, volume).is_some() {
+        let message =
+            format!("invalid snapshot name {name:?}: the cluster deletes snapshots that begin with {RESYNC_PREFIX}");
+        return Err(CatalogError::usage(message));
+    }
     let (state, record) = (edit.state, edit.catalog.volume(volume)?.clone());
     if record.snapshots.contains_key(name) {
         let message = format!("the snapshot {volume}@{name} already exists");
@@ -64,13 +70,17 @@ pub fn request_snapshot(
         let message = format!("{volume} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete one");
         return Err(CatalogError::new(message).next(format!("snapshot list {volume}")));
     }
-    if !holder(state, volume).is_some_and(|node| is_online(state, node)) {
+    let Some(primary) = holder(state, volume).filter(|node| is_online(state, node)) else {
         return Err(CatalogError::new(no_primary(volume)).next(format!("why {volume}")));
-    }
+    };
+    // Writes would stay paused until a copy in another site has confirmed them.
+    let is_near = |node: &str| copy_set(state, volume).is_none_or(|set| set.site_of(node) == set.site_of(primary));
     let mut snapshot =
         Snapshot { id: edit.random(), at: edit.now, size: record.size, is_scheduled, ..Snapshot::default() };
-    for (node, copy) in
-        record.copies.iter().filter(|(node, _)| is_online(state, node) && is_in_sync(state, volume, node))
+    for (node, copy) in record
+        .copies
+        .iter()
+        .filter(|(node, _)| is_online(state, node) && is_in_sync(state, volume, node) && is_near(node))
     {
         // An adopted disk is in no pool.
         let pool = copy.disk.pool.as_ref().unwrap_or(&record.pool);
@@ -81,6 +91,10 @@ pub fn request_snapshot(
         let part =
             SnapshotPart { disk: edit.new_disk(volume, pool), incarnation: state.start_of(node), is_ready: false };
         snapshot.parts.insert(node.clone(), part);
+    }
+    if snapshot.parts.is_empty() {
+        let message = format!("{volume} has no copy that is online and in sync");
+        return Err(CatalogError::new(message).next(format!("why {volume}")));
     }
     let (id, record) = (snapshot.id, edit.volume(volume)?);
     record.snapshots.insert(name.into(), snapshot);

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::advance::{advance, undo};
 use super::{
-    Catalog, CatalogError, Disk, Edit, Failure, MountState, Operation, OperationKind, Progress, Source, Stage, Volume,
-    change, holder, resources,
+    Catalog, CatalogError, Disk, Edit, Failure, MountState, Operation, OperationKind, Progress, Source, Stage,
+    StoppedDisk, Volume, change, holder, resources,
 };
 use crate::state::ClusterState;
 
@@ -49,6 +49,11 @@ pub enum Step {
         /// The id of the operation.
         operation: u64,
     },
+    /// Like [`Step::ConfirmStopped`], and then reads the metadata of the node's copy.
+    InspectStoppedDisk {
+        /// The id of the operation.
+        operation: u64,
+    },
     /// Checks whether a node that has joined again still has its disk.
     CheckDisk {
         /// The disk of the node's copy.
@@ -82,10 +87,15 @@ pub enum StepResult {
         /// The path of the finished disk.
         path: String,
     },
+    /// [`Step::InspectStoppedDisk`] has succeeded.
+    Inspected {
+        /// What the metadata says.
+        disk: StoppedDisk,
+    },
     /// [`Step::CheckDisk`] has found no disk.
     DiskMissing,
-    /// The step has failed. After [`Step::BuildDisk`] or [`Step::ExtendDisk`] that undoes the operation, unless
-    /// the peer can provide the data. Any other step stays due.
+    /// The step has failed. After [`Step::BuildDisk`], [`Step::ExtendDisk`] or [`Step::InspectStoppedDisk`] that undoes
+    /// the operation, unless the peer can provide the data. Any other step stays due.
     Failed {
         /// The message for the operator.
         reason: String,
@@ -120,14 +130,20 @@ fn operation_step(volume: &Volume, operation: &Operation, node: &str) -> Option<
             let (disk, source) = (progress.new_disk.clone()?, progress.source.clone());
             Some(Step::BuildDisk { operation: id, disk, source, size, generation: operation.generation })
         }
-        Stage::Prepared => operation.stops_on(node).then_some(Step::ConfirmStopped { operation: id }),
-        Stage::Stopped => None,
+        Stage::Prepared if operation.stops_on(node) => {
+            let changes_rules = operation.kind.adds_host() || operation.kind == OperationKind::Convert;
+            Some(match changes_rules && volume.copies.contains_key(node) {
+                true => Step::InspectStoppedDisk { operation: id },
+                false => Step::ConfirmStopped { operation: id },
+            })
+        }
+        Stage::Prepared | Stage::Stopped => None,
     }
 }
 
 fn idle_step(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Option<Step> {
-    let copy = volume.copies.get(node)?;
-    if state.members.get(node)?.number != copy.member {
+    let member = state.members.get(node)?.number;
+    if let Some(copy) = volume.copies.get(node).filter(|copy| copy.member != member) {
         return Some(Step::CheckDisk { disk: copy.disk.clone() });
     }
     if holder(state, name) != Some(node) {
@@ -144,12 +160,12 @@ fn idle_step(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> O
     }
 }
 
-/// The volumes for which a node has a copy, a part in an operation, or a disk to delete.
+/// The volumes for which a node is a host, or has a part in an operation or a disk to delete.
 #[must_use]
 pub fn volumes_of(state: &ClusterState, node: &str) -> BTreeSet<String> {
     let catalog = state.catalog();
     let is_involved = |volume: &Volume| {
-        volume.copies.contains_key(node) || volume.operation.as_ref().is_some_and(|it| it.nodes.contains_key(node))
+        volume.host(node).is_some() || volume.operation.as_ref().is_some_and(|it| it.nodes.contains_key(node))
     };
     let own = catalog.volumes.iter().filter(|(_, volume)| is_involved(volume)).map(|(name, _)| name);
     own.chain(catalog.tombstones.values().filter(|it| it.node == node).map(|it| &it.disk.volume)).cloned().collect()
@@ -160,7 +176,10 @@ pub fn record_step(edit: &mut Edit<'_>, node: &str, volume: &str, step: &Step, r
     if steps_in(edit.state, &edit.catalog, node, volume).contains(step) {
         match (step, result) {
             (Step::RemoveDisk { disk }, StepResult::Done) => _ = edit.catalog.tombstones.remove(&disk.id),
-            (Step::BuildDisk { .. } | Step::ExtendDisk { .. }, StepResult::Failed { reason }) => {
+            (
+                Step::BuildDisk { .. } | Step::ExtendDisk { .. } | Step::InspectStoppedDisk { .. },
+                StepResult::Failed { reason },
+            ) => {
                 record_failure(edit, node, volume, reason);
             }
             (Step::CheckDisk { .. }, StepResult::DiskMissing) => change::refill_missing_disk(edit, volume, node),
@@ -183,6 +202,10 @@ fn record_success(edit: &mut Edit<'_>, node: &str, name: &str, step: &Step, resu
         }
         (Step::ExtendDisk { .. }, StepResult::Done) => progress?.stage = Stage::Prepared,
         (Step::ConfirmStopped { .. }, StepResult::Done) => progress?.stage = Stage::Stopped,
+        (Step::InspectStoppedDisk { .. }, StepResult::Inspected { disk }) => {
+            let progress = progress?;
+            (progress.stage, progress.stopped_disk) = (Stage::Stopped, Some(*disk));
+        }
         (Step::CheckDisk { .. }, StepResult::Done) => {
             volume.copies.get_mut(node)?.member = edit.state.members.get(node)?.number
         }

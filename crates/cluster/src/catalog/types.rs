@@ -139,6 +139,15 @@ pub struct Volume {
     pub uses_member_tls: bool,
     /// The copies by node. Empty until the creation is committed.
     pub copies: BTreeMap<String, VolumeCopy>,
+    /// Whether the volume follows the multi-copy rules. Its grant record then has the sites and the minimums.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_multi_copy: bool,
+    /// The hosts that can serve the volume without a copy, by node. Their disks are empty records.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub diskless_hosts: BTreeMap<String, VolumeCopy>,
+    /// How long a node may be offline before the leader replaces its copy. `None` means no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rebuild_after_seconds: Option<u64>,
     /// The file system that the cluster mounts on the Primary.
     pub mount: Option<Mount>,
     /// The virtual IP that follows the Primary.
@@ -170,6 +179,9 @@ pub struct VolumeCopy {
     pub member: u64,
     /// The replication address of an adopted copy. `None` means the member's first address with [`Volume::port`].
     pub address: Option<SocketAddr>,
+    /// The epoch of the last forced grant whose data the disk has received. A later one discards what the disk has.
+    #[serde(skip_serializing_if = "is_default")]
+    pub forced_epoch: u64,
 }
 
 /// The file system on a volume.
@@ -252,6 +264,14 @@ pub enum OperationKind {
     },
     /// Replaces one copy with an empty disk, which a resync fills.
     Replace,
+    /// Adds a host. A two-copy volume is stopped for that, and changes to the multi-copy rules.
+    AddCopy,
+    /// Like [`Self::AddCopy`], for a copy that takes the place of another one when it has been filled.
+    ReplaceCopy,
+    /// Stops the volume on a host that has left the in-sync set, and removes that host.
+    RemoveCopy,
+    /// Stops the volume, and returns it to the two-copy rules.
+    Convert,
     /// Stops the volume and removes it.
     Delete {
         /// Whether the disks of the copies stay on their nodes.
@@ -277,6 +297,29 @@ pub struct Progress {
     /// Whether the node's old disk was a resync target or otherwise not UpToDate when a rollback began. The rollback
     /// saves such a disk only if it has no better one.
     pub was_resync_target: bool,
+    /// The site of a new host.
+    #[serde(skip_serializing_if = "is_default")]
+    pub site: u8,
+    /// The replication address of a new host. `None` means the member's first address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<SocketAddr>,
+    /// The node whose copy the new one replaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<String>,
+    /// What the node has found on its disk after the volume stopped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopped_disk: Option<StoppedDisk>,
+}
+
+/// The metadata of a copy whose volume is stopped.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StoppedDisk {
+    /// The current UUID, without the Primary flag.
+    pub generation: u64,
+    /// Whether the disk is consistent, was stopped cleanly, and has no block marked for another copy.
+    pub is_clean: bool,
 }
 
 /// How far a node has come in an [`Operation`].
@@ -488,10 +531,27 @@ impl Catalog {
 }
 
 impl Volume {
-    /// Whether the node has a copy, and no operation needs the volume stopped there.
+    /// The copies and the diskless hosts, each with its node.
+    pub fn hosts(&self) -> impl Iterator<Item = (&String, &VolumeCopy)> {
+        self.copies.iter().chain(&self.diskless_hosts)
+    }
+
+    /// The record of a node that has a copy or is a diskless host.
+    #[must_use]
+    pub fn host(&self, node: &str) -> Option<&VolumeCopy> {
+        self.copies.get(node).or_else(|| self.diskless_hosts.get(node))
+    }
+
+    /// Whether the volume follows the multi-copy rules, or will when its operation is committed.
+    #[must_use]
+    pub fn will_be_multi_copy(&self) -> bool {
+        self.is_multi_copy || self.operation.as_ref().is_some_and(|operation| operation.kind.adds_host())
+    }
+
+    /// Whether the node is a host, and no operation needs the volume stopped there.
     #[must_use]
     pub fn may_run_on(&self, node: &str) -> bool {
-        self.copies.contains_key(node) && !self.operation.as_ref().is_some_and(|operation| operation.stops_on(node))
+        self.host(node).is_some() && !self.operation.as_ref().is_some_and(|operation| operation.stops_on(node))
     }
 }
 
@@ -518,9 +578,22 @@ impl OperationKind {
             Self::Grow => "volume grow",
             Self::Rollback { .. } => "snapshot rollback",
             Self::Replace => "volume replace-disk",
+            Self::AddCopy => "volume add-copy",
+            Self::ReplaceCopy => "volume replace-copy",
+            Self::RemoveCopy => "volume remove-copy",
+            Self::Convert => "volume convert",
             Self::Delete { .. } => "volume delete",
         }
     }
+
+    pub(super) const fn adds_host(&self) -> bool {
+        matches!(self, Self::AddCopy | Self::ReplaceCopy)
+    }
+}
+
+/// Keeps a field out of the log while it is unused, so that a two-copy volume is stored as members of level 1 store it.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// Stores the tombstones as a list, because each one contains its key.

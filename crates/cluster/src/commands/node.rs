@@ -98,6 +98,12 @@ pub(super) fn unstandby(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> R
     switch(draft, cursor, ("standby", ""), "{nodes} may run resources")
 }
 
+/// Checks the syntax of `node evacuate NODE`. The client sends the command itself as one on the catalog.
+pub(super) fn evacuate(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let node = draft.node(cursor.next("a node")?)?;
+    Ok(HandlerOutcome::Text(format!("nothing was moved; run `shimai node evacuate {node}` on a member")))
+}
+
 /// Handles the command `node maintenance NODE...`.
 pub(super) fn maintenance(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     switch(

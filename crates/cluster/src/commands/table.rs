@@ -176,6 +176,8 @@ pub const COMMANDS: &[CommandSpec] = commands! {
         "Moves all resources off a node. The node keeps its vote." "a";
     "node unstandby" "NODE...|--all" node::unstandby,
         "Allows resources to run on a node again." "a";
+    "node evacuate" "NODE" node::evacuate,
+        "Moves the copies of all volumes from `volume create` to other nodes, one volume after the other. Each new copy is filled before the old one is removed." "a";
     "node maintenance" "NODE...|--all" node::maintenance,
         "Stops managing and monitoring the resources on a node." "a";
     "node unmaintenance" "NODE...|--all" node::unmaintenance,

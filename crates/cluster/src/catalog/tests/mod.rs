@@ -1,5 +1,6 @@
 //! Tests of the catalog's transactions and operations, on a cluster state without daemons.
 
+mod copies;
 mod damaged_copies;
 mod model;
 mod operations;
@@ -30,19 +31,26 @@ fn request(name: &str) -> NewVolume {
 fn success(step: &Step) -> StepResult {
     match step {
         Step::BuildDisk { disk, .. } => StepResult::Built { path: format!("/pool/{}", disk.id) },
+        Step::InspectStoppedDisk { .. } => {
+            StepResult::Inspected { disk: StoppedDisk { generation: 0x7700, is_clean: true } }
+        }
         _ => StepResult::Done,
     }
 }
 
 impl Cluster {
     fn new() -> Self {
+        Self::of(&NODES)
+    }
+
+    fn of(nodes: &[&str]) -> Self {
         let offer = NodeOffer {
             usage: PoolUsage { free: 1 << 30, reads_zeroes: true, ..PoolUsage::default() },
             ..NodeOffer::default()
         };
-        let offers = NODES.iter().map(|node| ((*node).to_owned(), offer.clone())).collect();
+        let offers = nodes.iter().map(|node| ((*node).to_owned(), offer.clone())).collect();
         let mut cluster = Self { state: ClusterState::default(), offers, edits: 0 };
-        NODES.iter().for_each(|node| cluster.admit(node));
+        nodes.iter().for_each(|node| cluster.admit(node));
         cluster.configure("property set stonith-enabled=false");
         cluster
     }
@@ -100,6 +108,11 @@ impl Cluster {
             Ok(())
         };
         self.edit(change).unwrap();
+        let change = |edit: &mut Edit<'_>, _: &NodeOffers| {
+            advance_copies(edit);
+            Ok(())
+        };
+        self.edit(change).unwrap();
     }
 
     fn plan(&mut self, request: &NewVolume, origin: Origin<'_>) -> Result<u64, CatalogError> {
@@ -119,10 +132,12 @@ impl Cluster {
 
     /// Lets the first due step of an online node succeed. Returns false if there is none.
     fn step(&mut self, name: &str) -> bool {
-        let due = |node: &&'static str| Some((*node, due_steps(&self.state, node, name).into_iter().next()?));
-        let Some((node, step)) = NODES.iter().filter(|node| is_online(&self.state, node)).find_map(due) else {
+        let due = |node: &String| Some((node.clone(), due_steps(&self.state, node, name).into_iter().next()?));
+        let Some((node, step)) = self.state.members.keys().filter(|node| is_online(&self.state, node)).find_map(due)
+        else {
             return false;
         };
+        let node = node.as_str();
         if matches!(step, Step::Format { .. }) {
             self.edit(|edit, _| begin_format(edit, node, name)).unwrap();
         }
@@ -167,7 +182,7 @@ impl Cluster {
     }
 
     fn in_sync(&self, name: &str) -> Vec<&str> {
-        NODES.into_iter().filter(|node| is_in_sync(&self.state, name, node)).collect()
+        self.state.members.keys().map(String::as_str).filter(|node| is_in_sync(&self.state, name, node)).collect()
     }
 
     /// Adds a finished snapshot with a part on each of `nodes`.

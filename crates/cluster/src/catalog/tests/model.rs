@@ -18,6 +18,8 @@ struct Model {
     running: BTreeMap<(&'static str, &'static str), DiskId>,
     /// Entries that may still commit.
     in_flight: Vec<Entry>,
+    /// Whether the commands also add and remove hosts.
+    changes_hosts: bool,
 }
 
 impl Model {
@@ -36,7 +38,10 @@ impl Model {
     }
 
     fn command(&mut self, node: &'static str, name: &'static str) {
-        let (choice, other) = (self.below(10), if name == VOLUMES[0] { VOLUMES[1] } else { VOLUMES[0] });
+        let choices = if self.changes_hosts { 22 } else { 10 };
+        let old = if self.changes_hosts { NODES[self.below(3)] } else { node };
+        let new = NewCopy { node: node.into(), ..NewCopy::default() };
+        let (choice, other) = (self.below(choices), if name == VOLUMES[0] { VOLUMES[1] } else { VOLUMES[0] });
         let plan = |edit: &mut Edit<'_>, offers: &NodeOffers| match choice {
             0..=2 => {
                 let origin = if choice == 0 {
@@ -53,7 +58,12 @@ impl Model {
             }
             5 | 6 => plan_rollback(edit, name, "s", offers).map(drop),
             7 | 8 => plan_replace(edit, name, node, DEFAULT_POOL, offers).map(drop),
-            _ => plan_delete(edit, name, false).map(drop),
+            9 => plan_delete(edit, name, false).map(drop),
+            10..=11 => plan_add_copy(edit, name, &new, offers).map(drop),
+            12 => plan_add_copy(edit, name, &NewCopy { is_diskless: true, ..new }, offers).map(drop),
+            13..=15 => plan_add_copy(edit, name, &NewCopy { replaces: Some(old.into()), ..new }, offers).map(drop),
+            16..=19 => plan_remove_copy(edit, name, node),
+            _ => plan_convert(edit, name).map(drop),
         };
         let entry = self.cluster.propose(plan).ok().and_then(|((), entry)| entry);
         self.submit(entry, false);
@@ -86,7 +96,11 @@ impl Model {
                     result = StepResult::Failed { reason: "no room".into() };
                 }
             }
-            Step::ConfirmStopped { .. } if self.running.contains_key(&(node, name)) => return,
+            Step::ConfirmStopped { .. } | Step::InspectStoppedDisk { .. }
+                if self.running.contains_key(&(node, name)) =>
+            {
+                return;
+            }
             _ => {}
         }
         if fate == 0 {
@@ -104,16 +118,19 @@ impl Model {
     fn schedule(&mut self, node: &'static str, name: &'static str) {
         let volume = self.cluster.state.catalog().volumes.get(name).filter(|volume| volume.may_run_on(node));
         let is_holder = holder(&self.cluster.state, name) == Some(node);
-        let Some(disk) = volume.map(|volume| volume.copies[node].disk.id) else {
-            self.running.remove(&(node, name));
+        let disk = volume.and_then(|volume| volume.host(node)).map(|host| host.disk.id);
+        match disk {
+            Some(disk) => _ = self.running.entry((node, name)).or_insert(disk),
+            None => _ = self.running.remove(&(node, name)),
+        }
+        if disk.is_none() || is_leaving(&self.cluster.state, name, node) {
             let drop = |claim| GrantEntry::Drop { claim, node: node.into(), generations: [(0, 0x2000)].into() };
             return match is_holder {
                 true => self.cluster.as_holder(name, |claim| GrantEntry::Release { claim, is_unfit: false }),
                 false if is_in_sync(&self.cluster.state, name, node) => self.cluster.as_holder(name, drop),
                 false => {}
             };
-        };
-        self.running.entry((node, name)).or_insert(disk);
+        }
         if holder(&self.cluster.state, name).is_none() {
             self.cluster.grant(name, node);
         } else if !is_in_sync(&self.cluster.state, name, node) {
@@ -141,9 +158,15 @@ impl Model {
             let in_sync = self.cluster.in_sync(name);
             assert!(volume.copies.is_empty() || !in_sync.is_empty(), "{name} has no copy in sync");
             assert!(in_sync.iter().all(|node| volume.copies.contains_key(*node)));
+            let set = copy_set(&self.cluster.state, name);
+            assert_eq!(set.is_some(), volume.is_multi_copy, "the catalog and the record disagree on the rules");
+            if let Some(set) = set {
+                assert!(set.copies().map(|(node, _)| node).eq(volume.copies.keys()));
+                assert_eq!((set.hosts.len(), set.check()), (volume.hosts().count(), Ok(())));
+            }
         }
         for ((node, name), disk) in &self.running {
-            let copy = catalog.volumes.get(*name).and_then(|volume| volume.copies.get(*node));
+            let copy = catalog.volumes.get(*name).and_then(|volume| volume.host(node));
             assert_eq!(
                 copy.map(|copy| copy.disk.id),
                 Some(*disk),
@@ -190,6 +213,21 @@ impl Model {
 
 #[test]
 fn no_disk_is_leaked_or_lost_and_every_operation_ends() {
+    let seen = run_seeds(false);
+    assert!(
+        seen.iter().eq(&["disk-replaced", "operation-undone", "rolled-back", "volume-created", "volume-deleted"]),
+        "{seen:?}"
+    );
+}
+
+#[test]
+fn no_disk_is_leaked_or_lost_while_hosts_are_added_and_removed() {
+    let seen = run_seeds(true);
+    assert!(seen.contains("host-added") && seen.contains("host-removed"), "{seen:?}");
+}
+
+/// Returns the names of the storage events that have occurred.
+fn run_seeds(changes_hosts: bool) -> BTreeSet<&'static str> {
     let mut seen = BTreeSet::new();
     for seed in 0..25 {
         let cluster = Cluster::new();
@@ -201,6 +239,7 @@ fn no_disk_is_leaked_or_lost_and_every_operation_ends() {
             views,
             running: BTreeMap::new(),
             in_flight: Vec::new(),
+            changes_hosts,
         };
         println!("seed {seed}");
         for _ in 0..1000 {
@@ -217,8 +256,5 @@ fn no_disk_is_leaked_or_lost_and_every_operation_ends() {
         assert_eq!(model.disks.len(), state.catalog().disks().count());
         seen.extend(state.timeline.after(0).filter_map(|event| Some(event.storage()?.0.name())));
     }
-    assert!(
-        seen.iter().eq(&["disk-replaced", "operation-undone", "rolled-back", "volume-created", "volume-deleted"]),
-        "{seen:?}"
-    );
+    seen
 }

@@ -65,6 +65,10 @@ pub enum StorageKind {
     BackupFinished,
     /// A scheduled backup has failed.
     BackupFailed,
+    /// A volume got a new copy or diskless host.
+    HostAdded,
+    /// A copy or diskless host was removed from a volume.
+    HostRemoved,
     /// An event that a later release reports.
     #[serde(other)]
     Unknown,
@@ -91,7 +95,7 @@ const fn kind_info(
 }
 
 #[rustfmt::skip]
-const KIND_INFO: [KindInfo; 25] = {
+const KIND_INFO: [KindInfo; 27] = {
     use {EventKind::{Failed, Started, Stopped}, StorageKind as S};
     [
         kind_info(S::DiskFailed, "disk-failed", Failed, "disk", "disk of {services} failed on {node}: {detail}"),
@@ -113,6 +117,8 @@ const KIND_INFO: [KindInfo; 25] = {
         kind_info(S::VolumeAdopted, "volume-adopted", Stopped, "adoption", "volume {services} adopted on {node}"),
         kind_info(S::OperationUndone, "operation-undone", Failed, "change", "change of volume {services} was undone: {detail}"),
         kind_info(S::DiskReplaced, "disk-replaced", Stopped, "disk replacement", "disk of {services} replaced on {node}"),
+        kind_info(S::HostAdded, "host-added", Stopped, "host addition", "host {node} added to volume {services}"),
+        kind_info(S::HostRemoved, "host-removed", Stopped, "host removal", "host {node} removed from volume {services}"),
         kind_info(S::SnapshotCreated, "snapshot-created", Stopped, "snapshot", "snapshot {detail} of {services} created on {node}"),
         kind_info(S::SnapshotDeleted, "snapshot-deleted", Stopped, "snapshot deletion", "snapshot {detail} of {services} deleted"),
         kind_info(S::SnapshotFailed, "snapshot-failed", Failed, "snapshot", "snapshot of {services} failed: {detail}"),
@@ -273,6 +279,8 @@ volume R deleted on N
 volume R adopted on N
 change of volume R was undone: D
 disk of R replaced on N
+host N added to volume R
+host N removed from volume R
 snapshot D of R created on N
 snapshot D of R deleted
 snapshot of R failed: D

@@ -1,0 +1,178 @@
+//! Commits the operations that change a volume's hosts, and begins the changes that its grant record has made due.
+//!
+//! ```text
+//! add      build the disk ─▶ commit ─▶ the Primary fills the copy ─▶ the minimum rises
+//! remove   leaving ─▶ the role moves ─▶ the Primary drops the copy ─▶ stop it ─▶ commit
+//! replace  add; the old copy is leaving when the new one is ready; remove
+//! ```
+//!
+//! The rules of a resource are fixed while it runs. So a change between the two-copy and the multi-copy rules stops
+//! the volume, and starts its grant record again from the generation that both disks then have.
+
+use std::collections::BTreeSet;
+
+use super::advance::{discard_parts_on, new_copy, node_list, undo};
+use super::change::prepared;
+use super::change_copies::add_host;
+use super::copy_health::good_copies;
+use super::copy_set::{is_multi_copy_option, last_forced_epoch, seed, single_site, with_current_minimums};
+use super::create::{is_finished, new_operation};
+use super::{
+    Edit, GrantChange, Operation, OperationKind, Stage, Volume, copy_set, is_in_sync, is_leaving, is_online, resources,
+};
+use crate::report::timeline::StorageKind;
+use crate::state::ClusterState;
+use shimai_model::copies::CopySet;
+
+/// A change of a multi-copy volume that the leader has to commit.
+enum DueChange<'a> {
+    /// The set with its new minimums.
+    Minimums(CopySet),
+    /// A leaving copy is in the in-sync set, and no holder could drop it.
+    Uncount(&'a str),
+    /// A leaving host is no longer needed.
+    Remove(&'a str),
+}
+
+/// Whether [`advance_copies`] may have anything to do.
+#[must_use]
+pub fn has_due_copy_changes(state: &ClusterState) -> bool {
+    state.catalog().volumes.iter().any(|(name, volume)| due_change(state, name, volume).is_some())
+}
+
+/// Updates the minimums, and removes the hosts that are leaving. The leader calls it, in an edit of its own.
+pub fn advance_copies(edit: &mut Edit<'_>) {
+    let state = edit.state;
+    for (name, volume) in &state.catalog().volumes {
+        match due_change(state, name, volume) {
+            Some(DueChange::Minimums(set)) => edit.change_grant(name, GrantChange::SetCopies { set }),
+            Some(DueChange::Uncount(node)) => edit.change_grant(name, GrantChange::Uncount { node: node.into() }),
+            Some(DueChange::Remove(node)) if resources::is_managed(&edit.configuration(), name, volume) => {
+                let mut operation = new_operation(edit, OperationKind::RemoveCopy, volume.size);
+                operation.nodes = prepared([&node.to_owned()]);
+                edit.catalog.volumes.insert(name.clone(), Volume { operation: Some(operation), ..volume.clone() });
+            }
+            Some(DueChange::Remove(_)) | None => {}
+        }
+    }
+}
+
+fn due_change<'a>(state: &'a ClusterState, name: &str, volume: &Volume) -> Option<DueChange<'a>> {
+    let set = copy_set(state, name).filter(|_| !volume.copies.is_empty())?;
+    let updated = with_current_minimums(state, name, volume, set);
+    if updated != *set {
+        return Some(DueChange::Minimums(updated));
+    }
+    let mut leaving = set.hosts.keys().map(String::as_str).filter(|node| is_leaving(state, name, node)).peekable();
+    leaving.peek()?;
+    // A snapshot or a clone may still need a part on the node.
+    let is_in_use = |snapshot| !is_finished(snapshot) || state.catalog().reader_of(snapshot).is_some();
+    if volume.operation.is_some() || volume.snapshots.values().any(is_in_use) {
+        return None;
+    }
+    let stays = |node: &&str| !is_leaving(state, name, node) && set.site_of(node) == Some(set.site);
+    let may_uncount = state.grants.record(name).is_some_and(|record| record.holder.is_none())
+        && good_copies(state, name, volume).into_iter().filter(stays).count() >= set.minimum(set.site);
+    leaving.find_map(|node| match is_needed(state, name, node) {
+        true => may_uncount.then_some(DueChange::Uncount(node)),
+        false => Some(DueChange::Remove(node)),
+    })
+}
+
+/// Whether a host is in the in-sync set or holds the grant. A lost holder holds it until the next grant.
+fn is_needed(state: &ClusterState, name: &str, node: &str) -> bool {
+    let holder = state.grants.record(name).and_then(|record| record.holder.as_ref());
+    is_in_sync(state, name, node) || holder.is_some_and(|holder| holder.node == node)
+}
+
+/// Commits an `AddCopy` or `ReplaceCopy` when the new disk is built, and a two-copy volume has stopped.
+pub(super) fn advance_add(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation) {
+    let state = edit.state;
+    let Some((node, progress)) = operation.nodes.iter().find(|(node, _)| volume.host(node).is_none()) else { return };
+    if !operation.has_reached(if volume.is_multi_copy { Stage::Prepared } else { Stage::Stopped }) {
+        return;
+    }
+    let equal_disks = match (!volume.is_multi_copy).then(|| equal_disks(state, name, &volume, operation)).transpose() {
+        Ok(equal_disks) => equal_disks,
+        Err(reason) => return undo(edit, name, node, &reason),
+    };
+    let mut set = copy_set(state, name).cloned().unwrap_or_else(|| single_site(&volume.copies));
+    if let Err(reason) = add_host(&mut set, node, progress).and_then(|()| resize_clone(edit, name, &set, operation)) {
+        return undo(edit, name, node, &reason);
+    }
+    if !volume.is_multi_copy {
+        volume.is_multi_copy = true;
+        volume.copies.values_mut().for_each(|copy| copy.forced_epoch = last_forced_epoch(state, name));
+    }
+    let copy = new_copy(state, name, &volume, node, progress);
+    let hosts = if progress.new_disk.is_some() { &mut volume.copies } else { &mut volume.diskless_hosts };
+    hosts.insert(node.clone(), copy);
+    match equal_disks {
+        Some(equal_disks) => seed(edit, name, &volume, equal_disks, Some(set)),
+        None => edit.change_grant(name, GrantChange::SetCopies { set }),
+    }
+    edit.event(StorageKind::HostAdded, name, node, "");
+    edit.catalog.volumes.insert(name.into(), volume);
+}
+
+/// Commits a `RemoveCopy` when the volume has stopped on its node, or the node is offline.
+pub(super) fn advance_remove(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation) {
+    let state = edit.state;
+    let Some(((node, progress), set)) = operation.nodes.first_key_value().zip(copy_set(state, name)) else { return };
+    if !is_leaving(state, name, node) || is_needed(state, name, node) {
+        return undo(edit, name, node, &format!("the copy on {node} is needed again"));
+    }
+    if progress.stage != Stage::Stopped && is_online(state, node) {
+        return;
+    }
+    let mut set = set.clone();
+    set.hosts.remove(node);
+    if let Err(reason) = resize_clone(edit, name, &set, operation) {
+        return undo(edit, name, node, &reason);
+    }
+    volume.diskless_hosts.remove(node);
+    if let Some(copy) = volume.copies.remove(node) {
+        edit.discard(node, copy.disk);
+    }
+    discard_parts_on(edit, &mut volume, node);
+    edit.change_grant(name, GrantChange::SetCopies { set: with_current_minimums(state, name, &volume, &set) });
+    edit.event(StorageKind::HostRemoved, name, node, "");
+    edit.catalog.volumes.insert(name.into(), volume);
+}
+
+/// Commits a `Convert` whose volume has stopped.
+pub(super) fn commit_convert(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation) {
+    let equal_disks = match equal_disks(edit.state, name, &volume, operation) {
+        Ok(equal_disks) => equal_disks,
+        Err(reason) => return undo(edit, name, &node_list(&volume), &reason),
+    };
+    volume.is_multi_copy = false;
+    volume.options.retain(|key, _| !is_multi_copy_option(key));
+    seed(edit, name, &volume, equal_disks, None);
+    edit.catalog.volumes.insert(name.into(), volume);
+}
+
+/// The nodes of a stopped volume's copies and their common generation, if the disks are known to be equal.
+fn equal_disks(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    operation: &Operation,
+) -> Result<(BTreeSet<String>, u64), String> {
+    let generation = |node: &String| {
+        let disk = operation.nodes.get(node)?.stopped_disk?;
+        (disk.is_clean && is_in_sync(state, name, node)).then_some(disk.generation)
+    };
+    match volume.copies.keys().map(generation).collect::<Vec<_>>()[..] {
+        [Some(one), Some(other)] if one == other => Ok((volume.copies.keys().cloned().collect(), one)),
+        _ => Err("the copies were not equal when the volume had stopped; try again when they are in sync".into()),
+    }
+}
+
+/// Lets the scheduler run the volume on every host of `set`.
+fn resize_clone(edit: &mut Edit<'_>, name: &str, set: &CopySet, operation: &Operation) -> Result<(), String> {
+    let Some(command) = resources::clone_max_command(&edit.configuration(), name, set.hosts.len()) else {
+        return Ok(());
+    };
+    edit.configure(&command, &[operation.kind.command(), name].join(" ")).map_err(|error| error.message)
+}

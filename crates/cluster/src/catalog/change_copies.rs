@@ -1,0 +1,356 @@
+//! Plans the changes of a volume's hosts: add-copy, replace-copy, remove-copy, move-site and convert.
+//!
+//! A function that returns an error may have changed the edit, which the caller then drops.
+
+use super::advance::advance;
+use super::change::{begin, check_copy_is_online, check_managed, free_minor, idle_volume, plan_pair_move, prepared};
+use super::copy_health::{good_copies, has_other_good_copy};
+use super::copy_set::{configured_minimum, new_host, single_site, with_current_minimums};
+use super::create::{candidates, check_node, check_pool, check_pool_on, check_room, check_schedulable, new_operation};
+use super::resync_snapshots::RESYNC_PREFIX;
+use super::{
+    CatalogError, Edit, GrantChange, NewCopy, NodeOffers, OperationKind, Progress, Source, Stage, Volume, copy_set,
+    is_filled, is_in_sync, is_leaving, is_online,
+};
+use crate::state::ClusterState;
+use shimai_model::copies::CopySet;
+
+/// The pool for a new copy that names none: that of the copy that it replaces, or else the volume's.
+#[must_use]
+pub fn copy_pool<'a>(volume: &'a Volume, replaces: Option<&str>) -> &'a str {
+    replaces.and_then(|old| volume.copies.get(old)?.disk.pool.as_deref()).unwrap_or(&volume.pool)
+}
+
+/// Plans `volume add-copy` or `volume replace-copy`, and returns the id of the operation.
+///
+/// # Errors
+/// The node cannot take the copy, a limit would be exceeded, the volume is busy, or a two-copy volume is degraded.
+pub fn plan_add_copy(
+    edit: &mut Edit<'_>,
+    name: &str,
+    request: &NewCopy,
+    offers: &NodeOffers,
+) -> Result<u64, CatalogError> {
+    let (state, volume, node) = (edit.state, idle_volume(edit, name)?, request.node.as_str());
+    check_node(state, node)?;
+    if volume.host(node).is_some() {
+        return Err(CatalogError::usage(format!("{node} is a host of {name} already")).next(show(name)));
+    }
+    check_schedulable(state, &edit.configuration(), node)?;
+    let mut set = copy_set(state, name).cloned().unwrap_or_else(|| single_site(&volume.copies));
+    if let Some(old) = &request.replaces {
+        check_replaceable(state, name, &volume, &set, old)?;
+    }
+    let minor = volume.copies.values().next().map_or(0, |copy| copy.minor);
+    let mut progress = Progress {
+        node_id: (0..).find(|id| set.hosts.values().all(|host| host.node_id != *id)).unwrap_or_default(),
+        minor: free_minor(&edit.catalog, offers, node, minor),
+        site: choose_site(name, &set, request)?,
+        address: request.address,
+        replaces: request.replaces.clone(),
+        source: Source::Peer,
+        ..Progress::default()
+    };
+    if request.is_diskless {
+        offers.get(node).and_then(|offer| offer.objection.clone()).map_or(Ok(()), Err)?;
+        progress.stage = Stage::Prepared;
+    } else {
+        let pool = request.pool.as_deref().unwrap_or_else(|| copy_pool(&volume, request.replaces.as_deref()));
+        check_pool(&edit.catalog, pool)?;
+        check_pool_on(&edit.catalog, pool, node)?;
+        check_room(&edit.catalog, offers, (pool, node), volume.size)?;
+        progress.new_disk = Some(edit.new_disk(name, pool));
+    }
+    add_host(&mut set, node, &progress).map_err(|why| cannot_add(name, node, &why))?;
+    check_managed(edit, name, &volume)?;
+    edit.require_copies_level();
+    if let Some(old) = request.replaces.as_ref().filter(|old| !volume.is_multi_copy && !is_in_sync(state, name, old)) {
+        return plan_move_of_lost_copy(edit, name, &volume, old, (node, progress));
+    }
+    let kind = if request.replaces.is_some() { OperationKind::ReplaceCopy } else { OperationKind::AddCopy };
+    let mut operation = new_operation(edit, kind, volume.size);
+    if !volume.is_multi_copy {
+        check_pair_protocol(name, &volume)?;
+        check_rules_can_change(edit, name, &volume)?;
+        operation.nodes = prepared(volume.copies.keys());
+    }
+    operation.nodes.insert(node.into(), progress);
+    let id = begin(edit, name, operation)?;
+    // A diskless host has no step to report.
+    advance(edit);
+    Ok(id)
+}
+
+/// A two-copy volume with one good copy stays a two-copy volume: the other copy moves, and no redundancy is lost by that.
+fn plan_move_of_lost_copy(
+    edit: &mut Edit<'_>,
+    name: &str,
+    volume: &Volume,
+    old: &str,
+    (node, progress): (&str, Progress),
+) -> Result<u64, CatalogError> {
+    if !has_other_good_copy(edit.state, name, volume, old) {
+        let message = format!("cannot replace the copy of {name} on {old}: no other copy is running and UpToDate");
+        return Err(CatalogError::new(message).next(format!("why {name}")));
+    }
+    let node_id = volume.copies.get(old).map_or(0, |copy| copy.node_id);
+    plan_pair_move(edit, name, volume, old, (node, Progress { node_id, ..progress }))
+}
+
+/// Adds the host that `progress` describes to a set, and checks the limits.
+pub(super) fn add_host(set: &mut CopySet, node: &str, progress: &Progress) -> Result<(), String> {
+    set.hosts.insert(node.into(), new_host(progress.node_id, progress.site, progress.new_disk.is_none()));
+    if let Some(old) = progress.replaces.as_ref().and_then(|old| set.hosts.get_mut(old)) {
+        old.replaced_by = Some(node.into());
+    }
+    set.check()
+}
+
+fn cannot_add(name: &str, node: &str, why: &str) -> CatalogError {
+    CatalogError::usage(format!("cannot add {node} to {name}: {why}")).next(show(name))
+}
+
+fn show(name: &str) -> String {
+    format!("volume show {name}")
+}
+
+fn no_host(name: &str, node: &str) -> CatalogError {
+    CatalogError::usage(format!("{name} has no copy on {node:?}")).next(show(name))
+}
+
+fn choose_site(name: &str, set: &CopySet, request: &NewCopy) -> Result<u8, CatalogError> {
+    match request.replaces.as_ref().or(request.site_of.as_ref()) {
+        Some(host) => set.site_of(host).ok_or_else(|| no_host(name, host)),
+        None if request.is_asynchronous => {
+            Ok((0..).find(|site| set.hosts.values().all(|host| host.site != *site)).unwrap_or_default())
+        }
+        None => Ok(set.site),
+    }
+}
+
+fn check_replaceable(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    set: &CopySet,
+    old: &str,
+) -> Result<(), CatalogError> {
+    if !volume.copies.contains_key(old) || set.hosts.get(old).is_some_and(|host| host.is_leaving) {
+        return Err(no_host(name, old));
+    }
+    if let Some((other, new)) = set.hosts.iter().find_map(|(node, host)| Some((node, host.replaced_by.as_ref()?))) {
+        let message = format!(
+            "the copy of {name} on {other} is being replaced by one on {new}; wait for that, or cancel it with `shimai volume remove-copy {name} {new}`"
+        );
+        return Err(CatalogError::new(message).next(show(name)));
+    }
+    check_snapshots_stay(state, name, volume, old)
+}
+
+/// Refuses to remove the only part of a snapshot, unless its node is offline and may be lost anyway.
+fn check_snapshots_stay(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Result<(), CatalogError> {
+    let mut own = volume.snapshots.iter().filter(|(_, snapshot)| snapshot.parts.keys().eq([node]));
+    match own.find(|(snapshot, _)| !snapshot.starts_with(RESYNC_PREFIX)).filter(|_| is_online(state, node)) {
+        Some((snapshot, _)) => {
+            let message = format!(
+                "the snapshot {name}@{snapshot} is only on {node}, and would be lost with that copy; clone or delete it first"
+            );
+            Err(CatalogError::new(message).next(format!("snapshot delete {name} {snapshot}")))
+        }
+        None => Ok(()),
+    }
+}
+
+fn check_pair_protocol(name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    match volume.options.get("net.protocol").filter(|protocol| !protocol.eq_ignore_ascii_case("C")) {
+        Some(protocol) => {
+            let message =
+                format!("{name} uses protocol {protocol}, but a volume with more than two hosts needs protocol C");
+            Err(CatalogError::new(message).next(format!("volume set {name} protocol=C")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Checks that the two copies of a volume will be equal when it has stopped.
+fn check_rules_can_change(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    let good = good_copies(edit.state, name, volume);
+    for node in volume.copies.keys() {
+        check_copy_is_online(edit, name, node)?;
+        if !good.contains(&node.as_str()) || volume.needs_resize {
+            let message =
+                format!("the copy of {name} on {node} is not in sync; try again when its resync has finished");
+            return Err(CatalogError::new(message).next(format!("why {name}")));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses to choose a node for a copy of a volume with several sites, because the cluster does not know where a node is.
+///
+/// # Errors
+/// The volume has several sites.
+pub fn check_site_is_known(state: &ClusterState, name: &str, old: &str) -> Result<(), CatalogError> {
+    if copy_set(state, name).is_some_and(|set| set.hosts.values().any(|host| host.site != set.site)) {
+        let message = format!("{name} has several sites, so the cluster cannot choose a node for the copy on {old}");
+        return Err(CatalogError::new(message).next(format!("volume replace-copy {name} {old} NODE")));
+    }
+    Ok(())
+}
+
+/// Chooses the node that takes over the copy on `old`, as `volume create` would. `offers` are about [`copy_pool`].
+///
+/// # Errors
+/// No node can take the copy, or the volume has several sites.
+pub fn choose_replacement(
+    edit: &Edit<'_>,
+    name: &str,
+    old: &str,
+    offers: &NodeOffers,
+) -> Result<NewCopy, CatalogError> {
+    check_site_is_known(edit.state, name, old)?;
+    let volume = edit.catalog.volume(name)?;
+    let (nodes, objections) = candidates(edit, volume, copy_pool(volume, Some(old)), None, offers);
+    let Some(node) = nodes.into_iter().next() else {
+        let reasons: String = objections
+            .iter()
+            .map(|it| {
+                [
+                    "
+",
+                    it.message.as_str(),
+                ]
+                .concat()
+            })
+            .collect();
+        let message = format!("no other node can take the copy of {name} on {old}");
+        let next = objections.first().and_then(|first| first.next.clone());
+        return Err(CatalogError::new(message + &reasons).next(next.unwrap_or_else(|| "cluster token".into())));
+    };
+    Ok(NewCopy { node, replaces: Some(old.into()), ..NewCopy::default() })
+}
+
+/// Plans `volume remove-copy`: marks the host as leaving. [`advance_copies`](super::advance_copies) removes it when it
+/// has left the in-sync set. Removing the replacement of another copy cancels that replacement.
+///
+/// # Errors
+/// The node is no host, too few copies would remain, or the volume is busy.
+pub fn plan_remove_copy(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<(), CatalogError> {
+    let state = edit.state;
+    let mut set = match copy_set(state, name) {
+        Some(set) if set.hosts.get(node).is_some_and(|host| host.is_leaving) => return Ok(()),
+        Some(set) => set.clone(),
+        None => single_site(&edit.catalog.volume(name)?.copies),
+    };
+    let volume = idle_volume(edit, name)?;
+    set.hosts.get_mut(node).ok_or_else(|| no_host(name, node))?.is_leaving = true;
+    for host in set.hosts.values_mut() {
+        host.replaced_by.take_if(|new| new == node);
+    }
+    check_enough_remain(state, name, &volume, &set, node)?;
+    check_snapshots_stay(state, name, &volume, node)?;
+    check_managed(edit, name, &volume)?;
+    edit.volume(name)?.failure = None;
+    edit.change_grant(name, GrantChange::SetCopies { set: with_current_minimums(state, name, &volume, &set) });
+    Ok(())
+}
+
+/// Checks the hosts of `set` that stay when `node` has left.
+fn check_enough_remain(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    set: &CopySet,
+    node: &str,
+) -> Result<(), CatalogError> {
+    let Some(site) = set.site_of(node).filter(|_| set.has_copy(node)) else { return Ok(()) };
+    let staying = || set.hosts.iter().filter(|(_, host)| !host.is_leaving && host.replaced_by.is_none());
+    let in_site = |is_diskless| staying().filter(move |(_, it)| it.site == site && it.is_diskless == is_diskless);
+    let (copies, diskless) = (in_site(false).count(), in_site(true).count());
+    let refuse = |message: String, next: String| Err(CatalogError::new(message).next(next));
+    if staying().filter(|(_, host)| !host.is_diskless).count() < 2 {
+        let message = format!("cannot remove the copy of {name} on {node}: a volume needs at least two copies");
+        return refuse(message, format!("volume replace-copy {name} {node} NODE"));
+    }
+    if copies == 0 && site == set.site {
+        let message = format!("cannot remove the copy of {name} on {node}: it is the last one in the serving site");
+        return refuse(message, format!("volume move-site {name} NODE"));
+    }
+    if let Some((host, _)) = in_site(true).next().filter(|_| copies == 0) {
+        let message = format!("cannot remove the copy of {name} on {node}: the diskless host {host} needs it");
+        return refuse(message, format!("volume remove-copy {name} {host}"));
+    }
+    if site != set.site {
+        return Ok(());
+    }
+    let configured = configured_minimum(volume, copies, diskless).unwrap_or(1);
+    if configured > copies {
+        let message = format!(
+            "cannot remove the copy of {name} on {node}: the quorum options need {configured} copies, and {copies} would remain"
+        );
+        return refuse(message, format!("volume set {name} quorum= quorum-minimum-redundancy="));
+    }
+    let good = good_copies(state, name, volume);
+    let left = in_site(false).filter(|(other, _)| good.contains(&other.as_str())).count();
+    // Removing a copy that is lost or outdated takes no redundancy away.
+    let needed = if good.contains(&node) { set.minimum(site).max(2).min(copies) } else { 1 };
+    if left < needed {
+        let message = format!(
+            "cannot remove the copy of {name} on {node}: {needed} other copies must be online and in sync, but only {left} are"
+        );
+        return refuse(message, format!("why {name}"));
+    }
+    Ok(())
+}
+
+/// Plans `volume move-site`: makes the site of `node` the one that should serve, and returns it.
+///
+/// The Primary then adds that site's copies to the in-sync set, and the scheduler moves the role. No write is lost.
+///
+/// # Errors
+/// The node is no host, its site has too few usable copies, or the volume is busy.
+pub fn plan_move_site(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<u8, CatalogError> {
+    let (state, volume) = (edit.state, idle_volume(edit, name)?);
+    let Some(mut set) = copy_set(state, name).filter(|set| set.hosts.values().any(|it| it.site != set.site)).cloned()
+    else {
+        let message = format!("{name} has only one site; give it an asynchronous copy first");
+        return Err(CatalogError::usage(message).next(format!("volume add-copy {name} NODE --async")));
+    };
+    let site = set.site_of(node).ok_or_else(|| no_host(name, node))?;
+    if site == set.site {
+        return Ok(site);
+    }
+    let is_usable = |it: &str| is_online(state, it) && is_filled(state, name, it) && !is_leaving(state, name, it);
+    let (usable, needed) =
+        (set.copies().filter(|(it, host)| host.site == site && is_usable(it)).count(), set.minimum(site));
+    if usable < needed {
+        let message = format!(
+            "cannot move {name} to the site of {node}: {needed} copies there must be online and filled, but only {usable} are"
+        );
+        return Err(CatalogError::new(message).next(show(name)));
+    }
+    check_managed(edit, name, &volume)?;
+    set.site = site;
+    edit.change_grant(name, GrantChange::SetCopies { set });
+    Ok(site)
+}
+
+/// Plans `volume convert --two-copy`, and returns the id of the operation.
+///
+/// # Errors
+/// The volume has other hosts than two synchronous copies that are in sync, or is busy.
+pub fn plan_convert(edit: &mut Edit<'_>, name: &str) -> Result<u64, CatalogError> {
+    let volume = idle_volume(edit, name)?;
+    let Some(set) = copy_set(edit.state, name) else {
+        return Err(CatalogError::usage(format!("{name} follows the two-copy rules already")));
+    };
+    if set.hosts.len() != 2 || set.hosts.values().any(|host| host.site != set.site) {
+        let message = format!("cannot convert {name}: it must have two synchronous copies, and no other host");
+        return Err(CatalogError::usage(message).next(show(name)));
+    }
+    check_rules_can_change(edit, name, &volume)?;
+    check_managed(edit, name, &volume)?;
+    let mut operation = new_operation(edit, OperationKind::Convert, volume.size);
+    operation.nodes = prepared(volume.copies.keys());
+    begin(edit, name, operation)
+}

@@ -1,0 +1,162 @@
+//! The copy set of a volume: its sites, the hosts that are leaving, and the minimum of each site.
+//!
+//! The grant record is the only place that stores these, because a forced grant changes them too. The catalog stores
+//! the disks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Edit, GrantChange, Volume, VolumeCopy, is_in_sync};
+use crate::state::ClusterState;
+use shimai_model::copies::{CopyHost, CopySet};
+
+/// The keys of [`Volume::options`] that set the minimum.
+pub const QUORUM_OPTIONS: [&str; 2] = ["options.quorum", "options.quorum-minimum-redundancy"];
+
+/// Whether a key of [`Volume::options`] applies only to a multi-copy volume.
+#[must_use]
+pub fn is_multi_copy_option(key: &str) -> bool {
+    QUORUM_OPTIONS.contains(&key) || key == "options.on-no-quorum"
+}
+
+/// The copy set of a multi-copy volume. `None` for a two-copy volume.
+#[must_use]
+pub fn copy_set<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a CopySet> {
+    state.grants.copies(volume).map(|copies| &copies.set)
+}
+
+/// Whether a host is being removed, or its replacement is ready.
+#[must_use]
+pub fn is_leaving(state: &ClusterState, volume: &str, node: &str) -> bool {
+    let records = state.grants.copies(volume).zip(state.grants.record(volume));
+    records.is_some_and(|(copies, record)| copies.is_leaving(record, node))
+}
+
+/// Whether a host of a multi-copy volume is outside the site that should serve.
+#[must_use]
+pub fn is_asynchronous(state: &ClusterState, volume: &str, node: &str) -> bool {
+    copy_set(state, volume).is_some_and(|set| set.site_of(node).is_some_and(|site| site != set.site))
+}
+
+/// Whether a copy of a multi-copy volume has finished its first resync.
+#[must_use]
+pub fn is_filled(state: &ClusterState, volume: &str, node: &str) -> bool {
+    state.grants.copies(volume).is_some_and(|copies| copies.set.has_copy(node) && !copies.unsynced.contains(node))
+}
+
+/// The epoch of the last forced grant, or 0.
+pub(super) fn last_forced_epoch(state: &ClusterState, volume: &str) -> u64 {
+    state.grants.record(volume).and_then(|record| record.forced.last()).map_or(0, |forced| forced.epoch)
+}
+
+pub(super) fn new_host(node_id: u8, site: u8, is_diskless: bool) -> CopyHost {
+    let mut host = CopyHost::default();
+    (host.node_id, host.site, host.is_diskless) = (node_id, site, is_diskless);
+    host
+}
+
+/// A set with all `copies` in one site.
+pub(super) fn single_site(copies: &BTreeMap<String, VolumeCopy>) -> CopySet {
+    let mut set = CopySet::default();
+    set.hosts = copies.iter().map(|(node, copy)| (node.clone(), new_host(copy.node_id, 0, false))).collect();
+    set
+}
+
+/// The minimum that the volume's options ask of a site with so many copies and diskless hosts, as in DRBD 9. It can
+/// exceed the number of copies. `None` without such an option.
+pub(super) fn configured_minimum(volume: &Volume, copies: usize, diskless: usize) -> Option<usize> {
+    let option = |key: &str, all: usize| match volume.options.get(key)?.as_str() {
+        "majority" => Some(all / 2 + 1),
+        "all" => Some(all),
+        number => Some(number.parse().unwrap_or(0)),
+    };
+    let [quorum, redundancy] = QUORUM_OPTIONS;
+    let by_quorum = option(quorum, copies + diskless).map(|hosts| hosts.saturating_sub(diskless));
+    by_quorum.max(option(redundancy, copies)).map(|minimum| minimum.max(1))
+}
+
+/// The minimum of a site with so many copies and diskless hosts. By default, it survives the loss of one copy.
+fn site_minimum(volume: &Volume, copies: usize, diskless: usize) -> usize {
+    let default = if copies <= 2 { 1 } else { copies / 2 + 1 };
+    configured_minimum(volume, copies, diskless).unwrap_or(default).min(copies)
+}
+
+/// Gives each site the minimum for those of its hosts that `counts` accepts.
+///
+/// In a site with a member of the in-sync set, the minimum rises no further than that set, so a change never stops
+/// writes.
+fn set_minimums(set: &mut CopySet, volume: &Volume, counts: impl Fn(&str) -> bool, in_sync: impl Fn(&str) -> bool) {
+    let sites: BTreeSet<u8> = set.hosts.values().map(|host| host.site).collect();
+    let minimum = |site: u8| {
+        let hosts = || set.hosts.iter().filter(move |(_, host)| host.site == site);
+        let count = |is_diskless| hosts().filter(|(node, it)| it.is_diskless == is_diskless && counts(node)).count();
+        let wanted = site_minimum(volume, count(false), count(true));
+        match hosts().filter(|(node, _)| in_sync(node)).count() {
+            0 => wanted,
+            reached => wanted.min(reached.max(set.minimum(site))),
+        }
+    };
+    let minimums = sites.into_iter().map(|site| (site, u8::try_from(minimum(site)).unwrap_or(u8::MAX)));
+    set.minimums = minimums.filter(|(_, minimum)| *minimum > 1).collect();
+}
+
+/// Returns `set` with the minimums for its filled copies that stay. A copy and its replacement count as one.
+pub(super) fn with_current_minimums(state: &ClusterState, name: &str, volume: &Volume, set: &CopySet) -> CopySet {
+    let leaves =
+        |node: &str, host: &CopyHost| host.is_leaving || host.replaced_by.is_some() && is_leaving(state, name, node);
+    let is_stand_in =
+        |node: &str| set.hosts.iter().any(|(old, it)| it.replaced_by.as_deref() == Some(node) && !leaves(old, it));
+    let counts = |node: &str| {
+        set.hosts.get(node).is_some_and(|host| {
+            !leaves(node, host) && !is_stand_in(node) && (host.is_diskless || is_filled(state, name, node))
+        })
+    };
+    let mut updated = set.clone();
+    set_minimums(&mut updated, volume, counts, |node| is_in_sync(state, name, node));
+    updated
+}
+
+/// Starts the grant record again with `nodes`, whose disks are equal, as the in-sync set. Without `set`, the volume
+/// follows the two-copy rules.
+pub(super) fn seed(
+    edit: &mut Edit<'_>,
+    name: &str,
+    volume: &Volume,
+    (nodes, generation): (BTreeSet<String>, u64),
+    set: Option<CopySet>,
+) {
+    let set = set.map(|mut set| {
+        let counts = |node: &str| nodes.contains(node) || volume.diskless_hosts.contains_key(node);
+        set_minimums(&mut set, volume, counts, |_| false);
+        set
+    });
+    edit.change_grant(name, GrantChange::Seed { nodes, generation });
+    if let Some(set) = set {
+        edit.change_grant(name, GrantChange::SetCopies { set });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn minimum_is_a_majority_of_three_or_more_copies_unless_an_option_sets_it() {
+        let minimum = |options: [&str; 2], copies, diskless| {
+            let options = QUORUM_OPTIONS.into_iter().zip(options).filter(|(_, value)| !value.is_empty());
+            let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+            site_minimum(&Volume { options, ..Volume::default() }, copies, diskless)
+        };
+        assert_eq!([1, 2, 3, 4, 5].map(|copies| minimum(["", ""], copies, 1)), [1, 1, 2, 3, 3]);
+        for (options, copies, diskless, expected) in [
+            (["off", ""], 3, 0, 1),
+            (["all", ""], 3, 1, 3),
+            (["majority", ""], 2, 0, 2),
+            (["majority", ""], 2, 1, 1),
+            (["3", ""], 1, 0, 1),
+            (["1", "2"], 3, 0, 2),
+            (["", "majority"], 4, 2, 3),
+        ] {
+            assert_eq!(minimum(options, copies, diskless), expected, "{options:?} with {copies} and {diskless}");
+        }
+    }
+}

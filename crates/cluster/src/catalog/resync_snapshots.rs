@@ -1,0 +1,74 @@
+//! The snapshots that a copy of a multi-copy volume takes of its own disk before a resync overwrites it.
+//!
+//! | Snapshot | Taken on | Removed |
+//! |---|---|---|
+//! | `before-resync-NODE` | an asynchronous copy, whose site would have no consistent image during the resync | when the resync has finished |
+//! | `before-force-EPOCH-NODE` | a copy that a forced grant has discarded | by an operator |
+//!
+//! Nothing writes to the disk at that time, so the snapshot is `Taken` from the start and needs no Primary.
+
+use super::copy_set::last_forced_epoch;
+use super::{
+    CatalogError, Disk, Edit, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, copy_set, delete_snapshot,
+};
+use crate::state::ClusterState;
+
+/// The start of the names of the snapshots that last only for one resync.
+pub(super) const RESYNC_PREFIX: &str = "before-resync-";
+
+/// The name of the snapshot that `node` has to take before a resync, if any.
+#[must_use]
+pub fn due_resync_snapshot(state: &ClusterState, volume: &str, node: &str) -> Option<String> {
+    let (set, record) = copy_set(state, volume).zip(state.grants.record(volume))?;
+    let entry = state.catalog().volumes.get(volume)?;
+    let copy = entry.copies.get(node).filter(|copy| copy.disk.pool.is_some())?;
+    if let Some(forced) = record.forced.iter().find(|it| it.epoch > copy.forced_epoch && it.lost.contains(node)) {
+        let name = format!("before-force-{}-{node}", forced.epoch);
+        return (!entry.snapshots.get(&name).is_some_and(|it| it.parts.values().all(|part| part.is_ready)))
+            .then_some(name);
+    }
+    let serving = record.holder.as_ref().and_then(|holder| set.site_of(&holder.node)).unwrap_or(set.site);
+    (set.site_of(node)? != serving).then(|| [RESYNC_PREFIX, node].concat())
+}
+
+/// Records the snapshot that is due, in place of an older one of that name. Returns false if none is due.
+/// [`record_part`](super::record_part) finishes it when the node has built `part`.
+///
+/// # Errors
+/// The volume has too many snapshots, or a clone is reading the older one.
+pub fn begin_resync_snapshot(edit: &mut Edit<'_>, volume: &str, node: &str, part: &Disk) -> Result<bool, CatalogError> {
+    let Some(name) = due_resync_snapshot(edit.state, volume, node) else { return Ok(false) };
+    if edit.volume(volume)?.snapshots.contains_key(&name) {
+        delete_snapshot(edit, volume, &name)?;
+    }
+    let (id, at, incarnation) = (edit.random(), edit.now, edit.state.start_of(node));
+    let entry = edit.volume(volume)?;
+    // Each copy has at most one snapshot for a resync, so those may exceed the limit.
+    if entry.snapshots.len() >= SNAPSHOTS_MAX && !name.starts_with(RESYNC_PREFIX) {
+        let message = format!("{volume} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete one");
+        return Err(CatalogError::new(message).next(format!("snapshot list {volume}")));
+    }
+    let parts = [(node.to_owned(), SnapshotPart { disk: part.clone(), incarnation, is_ready: false })].into();
+    let snapshot = Snapshot { id, at, size: entry.size, state: SnapshotState::Taken, parts, ..Snapshot::default() };
+    entry.snapshots.insert(name, snapshot);
+    Ok(true)
+}
+
+/// Whether [`finish_resync`] has anything to do.
+#[must_use]
+pub fn has_resync_to_finish(state: &ClusterState, volume: &str, node: &str) -> bool {
+    state.catalog().volumes.get(volume).filter(|entry| entry.is_multi_copy).is_some_and(|entry| {
+        entry.snapshots.contains_key(&[RESYNC_PREFIX, node].concat())
+            || entry.copies.get(node).is_some_and(|copy| copy.forced_epoch != last_forced_epoch(state, volume))
+    })
+}
+
+/// Records that a resync has made the disk on `node` consistent again, and deletes its snapshot for that resync.
+pub fn finish_resync(edit: &mut Edit<'_>, volume: &str, node: &str) {
+    let epoch = last_forced_epoch(edit.state, volume);
+    if let Some(copy) = edit.catalog.volumes.get_mut(volume).and_then(|entry| entry.copies.get_mut(node)) {
+        copy.forced_epoch = epoch;
+    }
+    // There may be none. One that a clone is reading stays until the next resync.
+    let _ = delete_snapshot(edit, volume, &[RESYNC_PREFIX, node].concat());
+}

@@ -1,0 +1,321 @@
+//! Volumes with more than two hosts: creating them, and adding, removing and replacing their hosts.
+
+use super::*;
+use crate::grants::CopyEntry;
+
+const ALL_NODES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
+
+fn on(node: &str) -> NewCopy {
+    NewCopy { node: node.into(), ..NewCopy::default() }
+}
+
+fn instead_of(old: &str, node: &str) -> NewCopy {
+    NewCopy { replaces: Some(old.into()), ..on(node) }
+}
+
+#[track_caller]
+fn assert_refused<T: std::fmt::Debug>(result: Result<T, CatalogError>, expected: &str) {
+    let error = result.unwrap_err();
+    assert!(error.message.contains(expected), "{error}");
+}
+
+impl Cluster {
+    /// Seven nodes, with the volume `data` on the first `copies` of them, served by a.
+    fn with_copies(copies: usize) -> Self {
+        let mut cluster = Self::of(&ALL_NODES);
+        cluster.plan(&NewVolume { copies: Some(copies), ..request("data") }, Origin::Blank { size: 8 * MIB }).unwrap();
+        cluster.settle("data");
+        assert!(cluster.grant("data", "a"));
+        cluster
+    }
+
+    fn plan_add(&mut self, request: &NewCopy) -> Result<u64, CatalogError> {
+        self.edit(|edit, offers| plan_add_copy(edit, "data", request, offers))
+    }
+
+    fn add(&mut self, request: &NewCopy) {
+        self.plan_add(request).unwrap();
+        self.finish();
+    }
+
+    fn remove(&mut self, node: &str) -> Result<(), CatalogError> {
+        self.edit(|edit, _| plan_remove_copy(edit, "data", node))
+    }
+
+    /// Lets the leader and the nodes do all that is due.
+    fn finish(&mut self) {
+        for _ in 0..4 {
+            self.advance();
+            self.settle("data");
+        }
+        assert!(!has_due_copy_changes(&self.state));
+    }
+
+    fn count(&mut self, node: &str) {
+        let replica = self.grantee(node);
+        self.as_holder("data", |claim| GrantEntry::Count { claim, replica });
+        self.finish();
+    }
+
+    fn drop_copy(&mut self, node: &str) {
+        self.as_holder("data", |claim| GrantEntry::Drop {
+            claim,
+            node: node.into(),
+            generations: [(0, 0x3000)].into(),
+        });
+        self.finish();
+    }
+
+    /// Records that a copy has finished its first resync.
+    fn fill(&mut self, node: &str) {
+        let record = self.state.grants.record("data").unwrap();
+        let incarnation = record.holder.as_ref().unwrap().incarnation;
+        let claim = HolderClaim { epoch: record.epoch, incarnation, version: record.version };
+        let number = self.state.grants.copies("data").unwrap().number;
+        let entry = CopyEntry::GenerationStored { claim, number, nodes: [node.to_owned()].into() };
+        assert!(self.apply(&entry.to_entry("data", "a")));
+        self.finish();
+    }
+
+    fn set_option(&mut self, key: &str, value: &str) {
+        self.edit(|edit, _| Ok(edit.volume("data")?.options.insert(key.into(), value.into()))).unwrap();
+        self.finish();
+    }
+
+    /// The hosts and the minimum of the serving site. The catalog, the record and the cluster resource must agree.
+    #[track_caller]
+    fn hosts_and_minimum(&self) -> (String, usize) {
+        let (set, volume) = (copy_set(&self.state, "data").unwrap(), self.volume("data"));
+        assert!(set.copies().map(|(node, _)| node).eq(volume.copies.keys()));
+        assert_eq!(set.hosts.len(), volume.hosts().count());
+        assert_eq!(self.state.configuration().unwrap().services[0].meta.clone_max, Some(set.hosts.len()));
+        (set.hosts.keys().map(String::as_str).collect(), set.minimum(set.site))
+    }
+
+    fn failure(&self) -> &str {
+        &self.volume("data").failure.as_ref().unwrap().reason
+    }
+}
+
+#[test]
+fn only_a_volume_with_more_than_two_copies_needs_the_new_level() {
+    let pair = Cluster::with_copies(2);
+    assert_eq!((copy_set(&pair.state, "data"), pair.state.required_level()), (None, 1));
+    let mut three = Cluster::of(&ALL_NODES);
+    three.plan(&NewVolume { copies: Some(3), ..request("data") }, Origin::Blank { size: MIB }).unwrap();
+    assert_eq!(three.state.required_level(), COPIES_LEVEL, "an older member would build a pair");
+    three.settle("data");
+    assert_eq!((three.hosts_and_minimum(), three.in_sync("data")), (("abc".into(), 2), vec!["a", "b", "c"]));
+}
+
+#[test]
+fn invalid_number_of_copies_is_refused() {
+    for (copies, nodes, expected) in [
+        (1, "", "2 to 5 copies"),
+        (6, "", "2 to 5 copies"),
+        (4, "", "4 copies need 4 nodes"),
+        (3, "a,b", "needs 3 different nodes"),
+        (3, "a,b,b", "needs 3 different nodes"),
+    ] {
+        let nodes = nodes.split_terminator(',').map(str::to_owned).collect();
+        let request = NewVolume { copies: Some(copies), nodes, ..request("data") };
+        assert_refused(Cluster::new().plan(&request, Origin::Blank { size: MIB }), expected);
+    }
+}
+
+#[test]
+fn minimum_rises_only_when_the_new_copy_is_in_sync() {
+    let mut cluster = Cluster::with_copies(3);
+    let epoch = cluster.state.grants.record("data").unwrap().epoch;
+    cluster.drop_copy("c");
+    cluster.add(&on("d"));
+    cluster.fill("d");
+    assert_eq!(cluster.hosts_and_minimum(), ("abcd".into(), 2));
+    cluster.count("d");
+    assert_eq!(cluster.hosts_and_minimum(), ("abcd".into(), 3));
+    assert_eq!(cluster.state.grants.record("data").unwrap().epoch, epoch, "the volume was served throughout");
+}
+
+#[test]
+fn pair_gains_a_copy_with_the_generation_of_its_stopped_disks() {
+    let mut cluster = Cluster::with_copies(2);
+    cluster.plan_add(&on("c")).unwrap();
+    assert!(cluster.volume("data").may_run_on("a"), "the volume is served while the disk is built");
+    assert!(cluster.step("data"));
+    assert!(cluster.bans().contains(&"data-restarts-for-a-new-copy-on-a".into()));
+
+    for (generation, is_clean) in [(0x7700, false), (0x8800, true)] {
+        let mut cluster = cluster.clone();
+        let step = due_steps(&cluster.state, "b", "data").remove(0);
+        cluster.record("b", "data", &step, &StepResult::Inspected { disk: StoppedDisk { generation, is_clean } });
+        cluster.finish();
+        assert!(cluster.failure().contains("not equal") && !cluster.volume("data").is_multi_copy);
+    }
+    cluster.finish();
+    assert_eq!((cluster.hosts_and_minimum(), cluster.in_sync("data")), (("abc".into(), 1), vec!["a", "b"]));
+    assert_eq!(cluster.state.grants.record("data").unwrap().current()[&0], 0x7700);
+}
+
+#[test]
+fn degraded_pair_gains_no_copy_but_its_lost_copy_moves() {
+    let mut cluster = Cluster::with_copies(2);
+    cluster.lose("b");
+    cluster.drop_copy("b");
+    assert_refused(cluster.plan_add(&on("c")), "is offline");
+    assert_refused(cluster.plan_add(&instead_of("a", "c")), "is offline");
+    cluster.plan_add(&instead_of("b", "c")).unwrap();
+
+    let mut returned = cluster.clone();
+    returned.start("b");
+    returned.finish();
+    assert_eq!(returned.failure(), "b is online again");
+    cluster.finish();
+    assert!(cluster.volume("data").copies.keys().eq(["a", "c"]) && !cluster.volume("data").is_multi_copy);
+}
+
+#[test]
+fn replaced_copy_stays_until_its_replacement_is_in_sync() {
+    let mut cluster = Cluster::with_copies(5);
+    cluster.add(&instead_of("b", "f"));
+    assert_refused(cluster.plan_add(&instead_of("c", "g")), "is being replaced");
+    assert_refused(cluster.plan_add(&on("g")), "the limit is 5");
+    cluster.fill("f");
+    assert!(!is_leaving(&cluster.state, "data", "b"));
+
+    let mut cancelled = cluster.clone();
+    cancelled.remove("f").unwrap();
+    cancelled.finish();
+    assert_eq!(cancelled.hosts_and_minimum(), ("abcde".into(), 3));
+
+    cluster.count("f");
+    assert_eq!(cluster.hosts_and_minimum(), ("abcdef".into(), 3), "the holder has not dropped it yet");
+    cluster.drop_copy("b");
+    assert_eq!(cluster.hosts_and_minimum(), ("acdef".into(), 3));
+}
+
+#[test]
+fn removal_is_undone_if_the_replacement_fails_first() {
+    let mut cluster = Cluster::with_copies(3);
+    cluster.add(&instead_of("b", "d"));
+    cluster.count("d");
+    for node in ["b", "d"] {
+        cluster.as_holder("data", |claim| GrantEntry::Drop { claim, node: node.into(), generations: [].into() });
+        cluster.advance();
+    }
+    assert!(cluster.failure().contains("needed again"));
+    assert_eq!(cluster.hosts_and_minimum(), ("abcd".into(), 2));
+}
+
+#[test]
+fn removal_keeps_the_redundancy_that_is_left() {
+    let mut cluster = Cluster::with_copies(3);
+    assert_refused(cluster.remove("d"), "has no copy");
+    cluster.add_snapshot("data", "only", &["b"]);
+    assert_refused(cluster.remove("b"), "data@only is only on b");
+
+    let mut strict = cluster.clone();
+    strict.set_option("options.quorum", "3");
+    assert_refused(strict.remove("c"), "need 3 copies");
+
+    cluster.lose("c");
+    assert_refused(cluster.remove("a"), "2 other copies must be online and in sync");
+    assert_refused(cluster.edit(|edit, offers| plan_replace(edit, "data", "b", DEFAULT_POOL, offers)), "the minimum");
+    cluster.remove("c").unwrap();
+    cluster.drop_copy("c");
+    assert_eq!(cluster.hosts_and_minimum(), ("ab".into(), 1));
+    assert_eq!(cluster.state.catalog().tombstones.len(), 1, "c deletes its disk when it returns");
+    assert_refused(cluster.remove("a"), "at least two copies");
+    assert_refused(Cluster::with_copies(2).remove("a"), "at least two copies");
+}
+
+#[test]
+fn holder_is_removed_only_after_it_has_released_the_grant() {
+    let mut cluster = Cluster::with_copies(3);
+    cluster.remove("a").unwrap();
+    cluster.finish();
+    assert_eq!(cluster.hosts_and_minimum(), ("abc".into(), 1));
+    cluster.as_holder("data", |claim| GrantEntry::Release { claim, is_unfit: false });
+    cluster.finish();
+    assert_eq!((cluster.hosts_and_minimum(), cluster.in_sync("data")), (("bc".into(), 1), vec!["b", "c"]));
+
+    cluster.set_option("options.quorum", "off");
+    cluster.edit(|edit, _| plan_convert(edit, "data")).unwrap();
+    cluster.finish();
+    assert!(copy_set(&cluster.state, "data").is_none() && cluster.volume("data").options.is_empty());
+    assert_eq!(cluster.in_sync("data"), ["b", "c"]);
+}
+
+#[test]
+fn site_serves_only_when_its_copies_are_filled() {
+    let mut cluster = Cluster::with_copies(3);
+    let move_to_d = |cluster: &mut Cluster| cluster.edit(|edit, _| plan_move_site(edit, "data", "d"));
+    assert_refused(move_to_d(&mut cluster), "only one site");
+    cluster.add(&NewCopy { is_asynchronous: true, ..on("d") });
+    cluster.add(&NewCopy { is_diskless: true, site_of: Some("d".into()), ..on("e") });
+    assert_eq!(cluster.hosts_and_minimum(), ("abcde".into(), 2));
+    assert_refused(move_to_d(&mut cluster), "online and filled");
+    assert_refused(cluster.remove("d"), "the diskless host e needs it");
+    assert_refused(cluster.edit(|edit, offers| choose_replacement(edit, "data", "b", offers)), "several sites");
+    assert_refused(cluster.edit(|edit, _| plan_convert(edit, "data")), "two synchronous copies");
+    cluster.fill("d");
+    move_to_d(&mut cluster).unwrap();
+    assert_eq!(cluster.hosts_and_minimum(), ("abcde".into(), 1));
+    assert_refused(cluster.remove("d"), "the last one in the serving site");
+}
+
+#[test]
+fn rollback_stops_the_diskless_hosts_and_keeps_the_sites() {
+    let mut cluster = Cluster::with_copies(3);
+    cluster.add(&NewCopy { is_asynchronous: true, ..on("d") });
+    cluster.add(&NewCopy { is_diskless: true, ..on("e") });
+    cluster.add_snapshot("data", "s", &["a", "b", "c"]);
+    cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)).unwrap();
+    assert!(cluster.volume("data").operation.as_ref().unwrap().nodes.contains_key("e"));
+    cluster.finish();
+    assert_eq!((cluster.hosts_and_minimum(), cluster.in_sync("data")), (("abcde".into(), 2), vec!["a", "b", "c"]));
+    assert!(is_asynchronous(&cluster.state, "data", "d") && !is_filled(&cluster.state, "data", "d"));
+}
+
+#[test]
+fn copy_keeps_a_snapshot_during_an_asynchronous_resync_and_after_a_force() {
+    let mut cluster = Cluster::with_copies(3);
+    cluster.add(&NewCopy { is_asynchronous: true, ..on("d") });
+    let due = |cluster: &Cluster, node| due_resync_snapshot(&cluster.state, "data", node);
+    let take = |cluster: &mut Cluster, node| {
+        let take = |edit: &mut Edit<'_>, _: &NodeOffers| {
+            let disk = edit.new_disk("data", DEFAULT_POOL);
+            assert!(begin_resync_snapshot(edit, "data", node, &disk)?);
+            record_part(edit, "data", disk.id, &Ok("/part".into()));
+            Ok(())
+        };
+        cluster.edit(take).unwrap();
+    };
+    let finish = |cluster: &mut Cluster, node| {
+        assert!(has_resync_to_finish(&cluster.state, "data", node));
+        let finish = |edit: &mut Edit<'_>, _: &NodeOffers| {
+            finish_resync(edit, "data", node);
+            Ok(())
+        };
+        cluster.edit(finish).unwrap();
+    };
+    assert_eq!((due(&cluster, "b"), due(&cluster, "d")), (None, Some("before-resync-d".into())));
+    (0..2).for_each(|_| take(&mut cluster, "d"));
+    assert_eq!(cluster.state.catalog().tombstones.len(), 1, "the newer image replaces the older one");
+    finish(&mut cluster, "d");
+    assert!(cluster.volume("data").snapshots.is_empty());
+
+    let entry = GrantEntry::Force {
+        grantee: cluster.grantee("b"),
+        lost: ["a".into(), "c".into()].into(),
+        version: cluster.state.grants.record("data").unwrap().version,
+        found: [(0, 0)].into(),
+        generations: [(0, 0x4000)].into(),
+        judged: Some(LeaderId::default()),
+    };
+    assert!(cluster.apply(&Entry::Grant { resource: "data".into(), entry }));
+    take(&mut cluster, "a");
+    finish(&mut cluster, "a");
+    assert!(cluster.volume("data").snapshots.keys().eq(["before-force-3-a"]));
+    cluster.edit(|edit, _| delete_snapshot(edit, "data", "before-force-3-a")).unwrap();
+    assert_eq!(due(&cluster, "a"), None, "the discarded data is gone");
+}
