@@ -99,7 +99,10 @@ impl Bitmap {
         }
         self.words[slot][words.clone()].fill(if set { u64::MAX } else { 0 });
         super::mask_tail(&mut self.words[slot], self.blocks);
-        let pages = page::of_range(bits.start, bits.end, slot, self.slots());
+        let pages = match self.is_shared {
+            true => page::containing(bits.start, bits.end, self.stored_slots),
+            false => page::of_range(bits.start, bits.end, slot, self.stored_slots),
+        };
         pages.for_each(|page| self.dirty.mark(page));
         Some((words.end, size))
     }
@@ -123,8 +126,11 @@ impl Bitmap {
 
     /// Marks the pages of the changed bits of a word; returns how many bits changed.
     fn mark_word(&mut self, slot: usize, index: usize, changed: u64) -> u64 {
-        if changed != 0 {
-            let (low, high) = page::of_word(index, slot, self.slots());
+        if changed != 0 && self.is_shared {
+            let first = index as u64 * WORD_BITS;
+            page::containing(first, first + WORD_BITS, self.stored_slots).for_each(|page| self.dirty.mark(page));
+        } else if changed != 0 {
+            let (low, high) = page::of_word(index, slot, self.stored_slots);
             if changed as u32 != 0 {
                 self.dirty.mark(low);
             }

@@ -16,6 +16,7 @@ mod dirty;
 mod edit;
 mod page;
 mod search;
+mod slots;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -37,6 +38,10 @@ pub struct Bitmap {
     words: Vec<Vec<u64>>,
     counts: Vec<BitCounts>,
     dirty: DirtyPages,
+    /// The number of slots on disk. It equals the number in memory unless they are shared.
+    stored_slots: usize,
+    /// True if each slot on disk gets the union of the slots in memory (`slots`).
+    is_shared: bool,
 }
 
 impl Bitmap {
@@ -50,6 +55,8 @@ impl Bitmap {
             words: (0..slots).map(|_| vec![0; words]).collect(),
             counts: (0..slots).map(|_| BitCounts::new(words)).collect(),
             dirty: DirtyPages::new(page::count(blocks, slots)),
+            stored_slots: slots,
+            is_shared: false,
         }
     }
 
@@ -81,7 +88,7 @@ impl Bitmap {
             }
         }
         self.blocks = blocks;
-        let (words, pages) = (self.words(), page::count(blocks, self.slots()));
+        let (words, pages) = (self.words(), page::count(blocks, self.stored_slots));
         for (bits, counts) in self.words.iter_mut().zip(&mut self.counts) {
             bits.resize(words, 0);
             bits.shrink_to_fit();
@@ -89,7 +96,7 @@ impl Bitmap {
         }
         self.dirty.resize(pages);
         if blocks > old_blocks {
-            for page in page::containing(old_blocks, blocks, self.slots()).start..pages {
+            for page in page::containing(old_blocks, blocks, self.stored_slots).start..pages {
                 self.dirty.mark(page);
             }
             if set_new {
@@ -125,13 +132,13 @@ impl Bitmap {
     /// How many pages of 4096 bytes the bitmap takes on disk.
     #[must_use]
     pub fn page_count(&self) -> usize {
-        page::count(self.blocks, self.slots())
+        page::count(self.blocks, self.stored_slots)
     }
 
     /// The pages that hold the bits `first..end` of all slots.
     #[must_use]
     pub fn pages_of(&self, first: BlockIndex, end: BlockIndex) -> Range<usize> {
-        page::containing(first.0, end.0.min(self.blocks), self.slots())
+        page::containing(first.0, end.0.min(self.blocks), self.stored_slots)
     }
 
     /// Whether the page changed since it was last taken (or loaded).
@@ -177,6 +184,9 @@ impl Bitmap {
     pub fn encode_page(&self, page: usize, out: &mut [u8]) {
         assert!(page < self.page_count(), "the page belongs to this bitmap");
         let out: &mut [u8; PAGE_BYTES] = out.try_into().expect("a page buffer has 4096 bytes");
+        if self.is_shared {
+            return self.encode_shared_page(page, out);
+        }
         let slots: Vec<&[u64]> = self.words.iter().map(Vec::as_slice).collect();
         page::encode_page(&slots, page, out);
     }
@@ -185,6 +195,7 @@ impl Bitmap {
     pub fn load_page(&mut self, page: usize, bytes: &[u8]) {
         assert!(page < self.page_count(), "the page belongs to this bitmap");
         let bytes: &[u8; PAGE_BYTES] = bytes.try_into().expect("a page buffer has 4096 bytes");
+        assert!(!self.is_shared, "pages are loaded before slots are shared");
         page::decode_page(page, bytes, &mut self.words);
         let words = page::words_in(page, self.slots(), self.words());
         for (bits, counts) in self.words.iter_mut().zip(&mut self.counts) {

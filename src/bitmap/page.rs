@@ -60,6 +60,14 @@ pub(super) fn encode_page(slots: &[&[u64]], page: usize, out: &mut [u8; PAGE_BYT
     }
 }
 
+/// Writes the page's bytes with the same bits in each of `slots` slots. `word` returns a 64-bit word by its index.
+pub(super) fn encode_equal_slots(slots: usize, page: usize, word: impl Fn(usize) -> u64, out: &mut [u8; PAGE_BYTES]) {
+    for (area_word, bytes) in (page * PAGE_WORDS..).zip(out.chunks_exact_mut(4)) {
+        let half = area_word / slots;
+        bytes.copy_from_slice(&((word(half / 2) >> (half % 2 * 32)) as u32).to_le_bytes());
+    }
+}
+
 /// Decodes a page into the slots, ignoring bytes past the last word.
 pub(super) fn decode_page(page: usize, bytes: &[u8; PAGE_BYTES], slots: &mut [Vec<u64>]) {
     if let [words] = slots {

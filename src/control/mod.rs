@@ -12,6 +12,7 @@
 //! The socket is in `cli::client` and `daemon`. `replica` decides whether a request is allowed.
 
 pub mod checkpoint;
+pub mod copies;
 mod line;
 pub mod message;
 mod names;

@@ -8,8 +8,11 @@ use std::ops::{Index, IndexMut};
 
 use slab::Slab;
 
-use super::settings::PEERS_MAX;
+use crate::model::copies::HOSTS_MAX;
 use crate::model::ids::Ticket;
+
+/// The most peers of a multi-copy resource, and the length of every array that is indexed by [`PeerIndex`].
+pub(super) const PEER_SLOTS: usize = HOSTS_MAX - 1;
 
 /// A position in one kind of container.
 pub(super) trait Key: Copy {
@@ -97,7 +100,7 @@ impl VolumeIndex {
     pub(super) const FIRST: Self = Self(0);
 }
 
-impl<T> Index<PeerIndex> for [T; PEERS_MAX] {
+impl<T> Index<PeerIndex> for [T; PEER_SLOTS] {
     type Output = T;
 
     fn index(&self, peer: PeerIndex) -> &T {
@@ -105,13 +108,13 @@ impl<T> Index<PeerIndex> for [T; PEERS_MAX] {
     }
 }
 
-impl<T> IndexMut<PeerIndex> for [T; PEERS_MAX] {
+impl<T> IndexMut<PeerIndex> for [T; PEER_SLOTS] {
     fn index_mut(&mut self, peer: PeerIndex) -> &mut T {
         &mut self.as_mut_slice()[peer.0]
     }
 }
 
-/// A vector of fixed length that is indexed by `K`.
+/// A vector that is indexed by `K`. No element is ever removed, so an index stays valid.
 #[derive(Clone, Debug)]
 pub(super) struct IndexVec<K, T>(Vec<T>, PhantomData<K>);
 
@@ -127,6 +130,10 @@ impl<K: Key, T> IndexVec<K, T> {
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(super) fn push(&mut self, element: T) {
+        self.0.push(element);
     }
 
     pub(super) fn get(&self, index: K) -> Option<&T> {

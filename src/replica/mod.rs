@@ -5,7 +5,7 @@
 //! After each event, `settle` starts the work that has become possible. The same code runs under `engine` and under the
 //! simulator.
 //!
-//! Four folders coordinate. Only they and the files at this level contain `impl Resource`.
+//! Five folders coordinate. Only they and the files at this level contain `impl Resource`.
 //!
 //! | Folder | Responsible for |
 //! |---|---|
@@ -13,6 +13,7 @@
 //! | `state` | Role, disk and connection states: DRBD's rules, promotion, data generations, fencing |
 //! | `admin` | Commands, status, `why` and handlers |
 //! | `dispatch` | Routing packets and disk completions, and calling the sub-machines |
+//! | `multi_copy` | The rules for more than two copies, in place of the handshake and the state rules of `state` |
 //!
 //! The other folders are sub-machines. Each owns its state, borrows a small context for one call, and returns an
 //! outcome for what it cannot do itself. `dispatch` describes the pattern.
@@ -47,6 +48,8 @@ mod dispatch;
 mod index;
 mod invariants;
 mod lease;
+mod multi_copy;
+mod node_set;
 mod output;
 mod peer;
 mod random;
@@ -73,6 +76,7 @@ pub(crate) use disk::store;
 pub use lease::cluster_handshake::{Expectation, Precedence};
 pub use lease::in_sync_set::LostCopy;
 pub use lease::reply_gate::Grant;
+pub use multi_copy::MultiCopyOptions;
 pub use request::block_status;
 pub use resume::{ResumeRecord, ResumeRefusal};
 pub use split_brain::{divergence, snapshot};
@@ -89,6 +93,7 @@ use crate::replica::disk::io::Ticketed;
 use crate::replica::event::Event;
 use crate::replica::index::{IndexVec, KeyedSlab, PeerIndex, VolumeIndex};
 use crate::replica::lease::state::LeaseState;
+use crate::replica::multi_copy::state::MultiCopyState;
 use crate::replica::output::Output;
 use crate::replica::peer::Peer;
 use crate::replica::random::Random;
@@ -127,6 +132,7 @@ pub struct Resource {
     split_brain: SplitBrainState,
     lease: LeaseState,
     connection: SharedConnectionState,
+    copies: MultiCopyState,
 }
 
 impl Resource {
@@ -138,6 +144,11 @@ impl Resource {
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         assert!(settings.peers.len() <= PEERS_MAX, "more peers than the protocol's rules cover");
+        Self::with_rules(settings, None)
+    }
+
+    /// Creates a resource with multi-copy rules if it has options for them, and otherwise with two-copy rules.
+    fn with_rules(settings: Settings, multi_copy: Option<MultiCopyOptions>) -> Self {
         let volumes: IndexVec<_, _> = settings.volumes.iter().cloned().map(Volume::new).collect();
         let peers = settings.peers.iter().map(|peer| Peer::new(peer.clone(), volumes.len())).collect();
         Self {
@@ -159,6 +170,7 @@ impl Resource {
             split_brain: SplitBrainState::default(),
             lease: LeaseState::new(settings.is_managed, settings.peers.len()),
             connection: SharedConnectionState::default(),
+            copies: MultiCopyState::new(multi_copy, &settings),
             settings,
         }
     }
@@ -176,6 +188,7 @@ impl Resource {
         match event {
             Event::Request(request) => self.on_request(request),
             Event::Command { id, command } => self.on_command(id, command),
+            Event::CommandGivenUp(id) if self.is_multi_copy() => self.cancel_multi_copy_command(id),
             Event::CommandGivenUp(id) => self.cancel_command(id),
             Event::Disk { ticket, result } => self.on_disk(ticket, result),
             Event::Stored { ticket, result } => self.on_stored(ticket, result),
@@ -203,6 +216,7 @@ impl Resource {
                 self.on_measured(VolumeIndex(volume), data_bytes, metadata_bytes);
             }
             Event::HandlerEnded { id, exit } => self.on_handler_ended(id, exit),
+            Event::Advance(_) | Event::Standing(_) | Event::Acquainted(_) if self.is_multi_copy() => {}
             Event::Permitted(grant) => self.on_grant(grant),
             Event::Advance(generations) => self.on_generations_assigned(generations),
             Event::Standing(counts) => self.lease.on_membership(counts),
@@ -213,6 +227,9 @@ impl Resource {
 
     /// Starts all work that has become possible, and repeats until nothing changes. Never blocks.
     fn settle(&mut self) {
+        if self.is_multi_copy() {
+            return self.settle_multi_copy();
+        }
         loop {
             let before = self.out.actions.len();
             self.out.needs_another_pass = false;
@@ -257,11 +274,13 @@ impl Resource {
     pub fn next_deadline(&self) -> Option<Instant> {
         let own = earlier(self.disk_deadline(), self.connection.rejoin_deadline());
         let own = earlier(own, self.commands.resume.next_deadline());
+        let own = earlier(own, self.copies.next_deadline());
         let with_volumes = self.volumes.iter().map(Volume::next_deadline).fold(own, earlier);
         self.peers.indices().map(|peer| self.peer_deadline(peer)).fold(with_volumes, earlier)
     }
 
     fn on_timer(&mut self) {
+        self.note_copy_change();
         self.fail_timed_out_disks();
         self.settle_rejoin();
         for peer in self.peers.indices() {
@@ -283,12 +302,13 @@ impl Resource {
             Owner::ResyncPending(first) => self.send_resync_request(volume, first),
             Owner::Comparison(key) => self.continue_comparison(key),
             Owner::Repair(key) => self.continue_repair_run(key),
+            Owner::LockedRead(id) => self.on_read_locked(id),
         }
     }
 
-    /// The only peer, if one is configured. Code that would be wrong with several peers calls this.
+    /// The only peer of a two-copy resource. Code that would be wrong with several peers calls this.
     fn sole_peer(&self) -> Option<PeerIndex> {
-        self.peers.indices().next()
+        self.peers.indices().next().filter(|_| !self.is_multi_copy())
     }
 
     fn log(&mut self, level: LogLevel, message: impl Into<String>) {

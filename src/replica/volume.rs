@@ -1,12 +1,15 @@
 //! The state of one volume: its disk, its range locks, and its waiting requests.
 
-use crate::model::ids::Ticket;
+use crate::bitmap::Bitmap;
+use crate::model::ids::{NodeId, Ticket};
 use crate::model::state::DiskState;
 use crate::model::time::{Instant, earlier};
 use crate::replica::disk::attached::Disk;
 use crate::replica::disk::checkpoints::Checkpoints;
 use crate::replica::disk::io::{LocalDisk, Ticketed};
+use crate::replica::disk::marks::find_slot;
 use crate::replica::disk::metadata_writer::Then;
+use crate::replica::disk::slots::MemoryMarks;
 use crate::replica::disk::state::Backing;
 use crate::replica::disk::store::Store;
 use crate::replica::index::{KeyedSlab, PeerWriteKey, VolumeIndex, WriteKey};
@@ -37,6 +40,8 @@ pub(super) enum Owner {
     Comparison(ComparisonKey),
     /// A run of an online repair.
     Repair(RunKey),
+    /// A read for the verify or the repair of a multi-copy volume, with its id.
+    LockedRead(u64),
 }
 
 /// Counters for status; sectors and operations since the volume came up.
@@ -56,6 +61,8 @@ pub(super) struct Volume {
     /// Size of the replicated device; 0 while unknown.
     pub(super) device_sectors: u64,
     pub(super) disk: Option<Disk>,
+    /// The out-of-sync bits while this node is the diskless Primary of a multi-copy resource.
+    pub(super) memory_marks: Option<MemoryMarks>,
     pub(super) conflicts: Conflicts<Owner>,
     pub(super) record: RecordState,
     pub(super) openers: u32,
@@ -86,6 +93,7 @@ impl Volume {
             disk_state: DiskState::Diskless,
             device_sectors: 0,
             disk: None,
+            memory_marks: None,
             conflicts: Conflicts::new(),
             record: RecordState::default(),
             openers: 0,
@@ -111,6 +119,16 @@ impl Volume {
     /// True if a usable disk is attached: it may be written, and read where the bitmap allows.
     pub(super) fn has_disk(&self) -> bool {
         self.disk.is_some() && self.disk_state >= DiskState::Negotiating
+    }
+
+    /// The bitmap that has a slot for `node`, and that slot.
+    pub(super) fn slot(&self, node: NodeId) -> Option<(&Bitmap, usize)> {
+        find_slot(self.disk.as_ref(), self.memory_marks.as_ref(), node)
+    }
+
+    /// The number of blocks that are marked for `node`.
+    pub(super) fn bits_left(&self, node: NodeId) -> u64 {
+        self.slot(node).map_or(0, |(bitmap, slot)| bitmap.count(slot))
     }
 
     /// True if writes completed on the disk still count: it is usable, or being closed cleanly.
@@ -170,6 +188,7 @@ impl Volume {
                 state: self.disk_state,
                 sectors: self.device_sectors,
                 attached: &mut self.disk,
+                memory_marks: &mut self.memory_marks,
                 counters: &mut self.counters,
                 record: &mut self.record,
                 checkpoints: &mut self.checkpoints,

@@ -1,14 +1,15 @@
 //! The packet that two shimai nodes exchange when both offer [`Features::REPAIR`](super::framing::Features::REPAIR).
 //!
 //! It travels on the data stream with command number 0x534d, from protocol version 100 on. The first byte of the body selects the
-//! message; all numbers are big-endian. It carries the disk record, the steps of an online repair, and
-//! the resource's NBD port.
+//! message; all numbers are big-endian. It carries the disk record, the steps of an online repair,
+//! the resource's NBD port, and the messages of a multi-copy resource.
 
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::command::CommandNumber;
+use super::copy_message::CopyMessage;
 use super::framing::{Header, header_bytes};
 use crate::model::ids::VolumeNumber;
 
@@ -25,6 +26,7 @@ pub(crate) enum Extension {
     Repair(u64, RepairStep),
     /// The sender serves the resource this far above its first NBD port.
     NbdPortOffset(u32),
+    Copy(CopyMessage),
 }
 
 /// What a node reports of its disk record.
@@ -94,6 +96,11 @@ impl Extension {
                 out.put_u32(*offset);
                 None
             }
+            Self::Copy(message) => {
+                out.put_u8(16);
+                message.encode(out);
+                None
+            }
         };
         let length = (out.len() - start - header + payload.as_ref().map_or(0, Bytes::len)) as u32;
         Header { volume, command: CommandNumber(EXTENSION), length }.encode(version, &mut out[start..start + header]);
@@ -119,6 +126,7 @@ impl Extension {
             }
             1 => Self::Repair(body.try_get_u64().ok()?, RepairStep::decode(&mut body)?),
             2 => Self::NbdPortOffset(body.try_get_u32().ok()?),
+            16 => Self::Copy(CopyMessage::decode(&mut body)?),
             _ => return None,
         };
         body.is_empty().then_some(message)

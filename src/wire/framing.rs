@@ -64,6 +64,8 @@ impl Features {
     pub const REPAIR: Self = Self(1 << 26);
     /// shimai only: a write may carry [`DataFlags::UNORDERED`](super::packet::DataFlags::UNORDERED).
     pub const UNORDERED_WRITES: Self = Self(1 << 25);
+    /// shimai only, offered by a multi-copy resource: sessions replace DRBD's exchange of sizes, generations and states.
+    pub const MULTI_COPY: Self = Self(1 << 22);
     /// The features that shimai offers by default.
     pub const OURS: Self = Self(0xf | Self::WORDS.0);
 

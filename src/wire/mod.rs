@@ -15,6 +15,7 @@ pub mod bitmap_rle;
 pub mod bitmap_transfer;
 mod checkpoint;
 pub mod command;
+pub(crate) mod copy_message;
 mod data;
 mod error;
 pub(crate) mod extension;

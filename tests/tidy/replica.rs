@@ -6,7 +6,7 @@ use crate::rust_text::{code_of, has_word, without_strings, without_tests};
 const FIELDS_MAX: usize = 20;
 
 /// The folders that may contain `impl Resource`, as the files directly in `src/replica` may.
-const COORDINATING: &[&str] = &["admin", "dispatch", "request", "state"];
+const COORDINATING: &[&str] = &["admin", "dispatch", "multi_copy", "request", "state"];
 
 #[test]
 fn replica_structs_have_at_most_20_fields() {

@@ -64,7 +64,12 @@ impl Resource {
     }
 
     /// Stores a peer's new net options. Returns true if an option that the handshake compares has changed.
-    fn apply_net_options(&mut self, peer: PeerIndex, wanted: PeerSettings, digests: Digests) -> bool {
+    pub(in crate::replica) fn apply_net_options(
+        &mut self,
+        peer: PeerIndex,
+        wanted: PeerSettings,
+        digests: Digests,
+    ) -> bool {
         let before = self.own_protocol(peer);
         let is_same = has_same_handshake_options(&self.peers[peer], &wanted, &digests);
         self.peers[peer].digests = digests;
@@ -84,7 +89,12 @@ impl Resource {
         true
     }
 
-    fn refuse_net_options(&self, peer: PeerIndex, wanted: &PeerSettings, digests: &Digests) -> Result<(), Refusal> {
+    pub(in crate::replica) fn refuse_net_options(
+        &self,
+        peer: PeerIndex,
+        wanted: &PeerSettings,
+        digests: &Digests,
+    ) -> Result<(), Refusal> {
         let (now, in_use) = (&self.peers[peer].settings, &self.peers[peer].digests);
         let Some(link) =
             self.peers[peer].link().filter(|_| !has_same_handshake_options(&self.peers[peer], wanted, digests))

@@ -36,7 +36,7 @@ pub(in crate::replica) struct Commands {
     /// Finished demotions, each with its number of superblocks not yet durable. With a slow disk, the node may be
     /// demoted again meanwhile.
     pub(in crate::replica) demoted: Vec<(CommandId, usize)>,
-    detaching: Vec<(VolumeIndex, CommandId)>,
+    pub(in crate::replica) detaching: Vec<(VolumeIndex, CommandId)>,
     /// `invalidate` commands that wait for the resync of the next connection, by volume.
     pub(in crate::replica) invalidating: Vec<(VolumeIndex, CommandId)>,
     wait_connect: Vec<CommandId>,
@@ -93,6 +93,9 @@ impl Resource {
 
     pub(in crate::replica) fn on_command(&mut self, id: CommandId, command: Command) {
         self.end_wait_for_command(&command);
+        if self.is_multi_copy() && self.intercept_command(id, &command) {
+            return;
+        }
         let result = match command {
             Command::Attach { volume, facts } => return self.begin_attach(id, VolumeIndex(volume), facts),
             Command::Detach { volume, force } => return self.detach(id, VolumeIndex(volume), force),
@@ -140,7 +143,9 @@ impl Resource {
             Command::Adjust { peers, volumes, handlers, suspend_without_data } => {
                 let staged = self.commands.staged_digests.remove(&id);
                 let digests = staged.unwrap_or_else(|| peers.iter().map(Digests::of).collect());
-                let result = self.adjust(peers.into_iter().zip(digests).collect(), volumes, suspend_without_data);
+                // The peers of a multi-copy resource change through `set_peer`.
+                let peers = peers.into_iter().zip(digests).filter(|_| !self.is_multi_copy()).collect();
+                let result = self.adjust(peers, volumes, suspend_without_data);
                 if result.is_ok() {
                     self.settings.handlers = handlers;
                 }
@@ -233,7 +238,7 @@ impl Resource {
         })
     }
 
-    fn disconnect_peer(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn disconnect_peer(&mut self, peer: PeerIndex) {
         self.end_link(peer, ConnectionState::Disconnecting);
         self.peers[peer].connection.set_reason(Some("disconnected by the operator".into()));
     }
@@ -542,7 +547,7 @@ impl Resource {
 
     fn settle_waiting(&mut self) {
         if !self.commands.wait_connect.is_empty() {
-            let connected = self.peers.indices().all(|peer| {
+            let connected = self.peers.indices().filter(|peer| !self.is_peer_unused(peer.0)).all(|peer| {
                 self.volumes.indices().all(|volume| self.view(volume, peer).conn >= ConnectionState::Connected)
             });
             if connected {
@@ -555,9 +560,13 @@ impl Resource {
         if self.commands.wait_sync.is_empty() {
             return;
         }
-        let (done, left): (Vec<_>, Vec<_>) = std::mem::take(&mut self.commands.wait_sync)
-            .into_iter()
-            .partition(|(volume, _)| self.peers.indices().all(|peer| self.is_in_sync(*volume, peer)));
+        let (done, left): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.commands.wait_sync).into_iter().partition(|(volume, _)| {
+                match self.is_multi_copy() {
+                    true => self.are_copies_synchronized(*volume),
+                    false => self.peers.indices().all(|peer| self.is_in_sync(*volume, peer)),
+                }
+            });
         self.commands.wait_sync.extend(left);
         for (_, id) in done {
             self.reply_to_command(id, Ok(()));
@@ -607,6 +616,7 @@ impl Resource {
             return self.settle_demotion();
         }
         self.going_down = true;
+        self.copies.stop_connecting();
         for peer in self.peers.indices() {
             if self.request_disconnect_from_primary(peer) {
                 return;

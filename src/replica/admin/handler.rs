@@ -102,6 +102,9 @@ impl Resource {
 
     /// Passes a handler's exit code to the fencing or resync that waits for it. Other results are ignored.
     pub(in crate::replica) fn on_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
+        if self.is_multi_copy() {
+            return self.on_session_handler_ended(id, exit);
+        }
         for peer in self.peers.indices() {
             if self.peers[peer].changes.fence == Some(id) {
                 return self.on_fence_ended(peer, exit);

@@ -92,8 +92,9 @@ impl Resource {
         let volume = VolumeIndex(volume);
         let state = &self.volumes[volume];
         let disk = state.disk.as_ref();
-        let view = self.sole_peer().map(|peer| self.view(volume, peer));
-        let node = self.peers.sole_peer().map_or(0, |peer| peer.settings.node_id.index());
+        let peer = self.worst_peer(volume);
+        let view = peer.map(|peer| self.view(volume, peer));
+        let node = peer.map_or(0, |peer| self.peers[peer].settings.node_id.index());
         VolumeFacts {
             disk: state.disk_state,
             role: self.role,

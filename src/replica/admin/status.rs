@@ -35,11 +35,11 @@ impl Resource {
     pub(crate) fn conditions(&self) -> impl Iterator<Item = VolumeCondition> {
         self.volumes.entries().map(|(index, volume)| VolumeCondition {
             disk: volume.disk_state,
-            connection: self.sole_peer().map(|peer| self.view(index, peer).conn),
+            connection: self.worst_peer(index).map(|peer| self.view(index, peer).conn),
             sectors: volume.device_sectors,
             is_suspended: self.suspended,
             is_split_brain: self.split_brain(index.0).is_some(),
-            verified: self.peers.sole_peer().and_then(|peer| peer.volumes[index].verify.completed_at()),
+            verified: self.verified_at(index),
         })
     }
 
@@ -73,11 +73,7 @@ impl Resource {
     pub fn vitals(&self, now: Instant) -> Vitals {
         let of_volume = |volume: VolumeIndex| VolumeVitals {
             is_split_brain: self.split_brain(volume.0).is_some(),
-            verified_ago_s: self
-                .peers
-                .iter()
-                .find_map(|peer| peer.volumes[volume].verify.completed_at())
-                .map(|at| now.since(at).as_secs()),
+            verified_ago_s: self.verified_at(volume).map(|at| now.since(at).as_secs()),
             map: self.map(volume).unwrap_or_default(),
         };
         Vitals {
@@ -88,9 +84,15 @@ impl Resource {
         }
     }
 
+    /// When a verify of every block last ended.
+    fn verified_at(&self, volume: VolumeIndex) -> Option<Instant> {
+        self.sole_peer()
+            .map_or(self.copies.verified_at(volume), |peer| self.peers[peer].volumes[volume].verify.completed_at())
+    }
+
     fn map(&self, volume: VolumeIndex) -> Option<Vec<u8>> {
         let disk = self.volumes[volume].disk.as_ref()?;
-        let slot = disk.slot(self.peers.sole_peer()?.settings.node_id.index());
+        let slot = disk.try_slot(self.slot_node(volume, self.worst_peer(volume)?).index())?;
         let percent = |cell: u64| {
             let [first, end] = [cell, cell + 1].map(|edge| BlockIndex(disk.bitmap.blocks() * edge / MAP_CELLS));
             (disk.bitmap.count_range(slot, first, end) * 100).div_ceil((end.0 - first.0).max(1)) as u8

@@ -48,7 +48,7 @@ impl Resource {
 
     fn volume_tenure(&self, volume: VolumeIndex) -> VolumeTenure {
         let state = &self.volumes[volume];
-        let view = self.sole_peer().map(|peer| self.view(volume, peer));
+        let view = self.worst_peer(volume).map(|peer| self.view(volume, peer));
         let disk = state.disk.as_ref().filter(|_| state.disk_state >= DiskState::Consistent);
         // A generation that is still being written may never reach the disk.
         let durable = disk.filter(|disk| disk.writer.superblock_is_durable());

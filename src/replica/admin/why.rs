@@ -28,7 +28,9 @@ fn explanation(fact: impl Into<String>, rule: &str, command: impl Into<Option<St
 #[must_use]
 pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
     let mut found = suspended(status);
-    for volume in &status.volumes {
+    // With several peers, the status of the copies explains an old disk. These explanations assume a single peer.
+    let is_explained = |disk: DiskState| status.peers.len() <= 1 || disk <= DiskState::Failed;
+    for volume in status.volumes.iter().filter(|volume| is_explained(volume.disk)) {
         let peer = sole_peer(status).and_then(|peer| Some((peer, peer.volume(volume.number)?)));
         // A volume that the peer lacks cannot get data from there, and `connection` already explains it.
         let is_missing_on_peer = peer.is_some_and(|(peer, _)| unannounced_volumes(peer).contains(&volume.number));
@@ -38,7 +40,9 @@ pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
     }
     for peer in &status.peers {
         found.extend(connection(status, peer));
-        for volume in &peer.volumes {
+        for volume in
+            peer.volumes.iter().filter(|it| status.peers.len() <= 1 || it.replication > ConnectionState::Connected)
+        {
             match why_causes::stalled(status, peer, volume) {
                 Some(stalled) => found.push(stalled),
                 None => found.extend(replication(status, peer, volume)),

@@ -66,6 +66,11 @@ impl PeerVolumeConnection {
         self.max_request_bytes
     }
 
+    /// Allows the largest request that the protocol has. Multi-copy peers exchange no P_SIZES, and all accept it.
+    pub(in crate::replica) fn allow_largest_requests(&mut self) {
+        self.max_request_bytes = crate::wire::packet::REQUEST_BYTES_MAX;
+    }
+
     /// True if the peer has not announced this volume by the handshake deadline, so it is not configured there.
     pub(in crate::replica) fn is_unknown_to_peer(&self, now: Instant, link: &Link, settings: &PeerSettings) -> bool {
         self.sizes.is_none() && link.is_up() && link.handshake_deadline(settings) <= now

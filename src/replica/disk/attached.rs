@@ -3,6 +3,7 @@
 use super::detach::Closing;
 use super::metadata_move::Move;
 use super::metadata_writer::MetadataWriter;
+use super::slots::SlotMap;
 use crate::activity_log::ActivityLog;
 use crate::bitmap::Bitmap;
 use crate::metadata::layout::{Format, Layout};
@@ -18,6 +19,8 @@ use crate::replica::event::DeviceFacts;
 pub(in crate::replica) struct Disk {
     pub(in crate::replica) superblock: Superblock,
     pub(in crate::replica) bitmap: Bitmap,
+    /// The owners of the bitmap's slots under multi-copy rules. Under two-copy rules the superblock alone names the slot.
+    pub(in crate::replica) slot_map: Option<SlotMap>,
     pub(in crate::replica) log: ActivityLog,
     pub(in crate::replica) writer: MetadataWriter,
     /// True if the node crashed as Primary and the disks have not been resynced since.
@@ -78,8 +81,19 @@ impl Disk {
         }
     }
 
-    /// The bitmap slot of a peer.
+    /// The bitmap slot of a node. Under multi-copy rules it may have none.
+    pub(in crate::replica) fn try_slot(&self, node_id: usize) -> Option<usize> {
+        match &self.slot_map {
+            Some(map) => map.get(node_id),
+            None => Some(self.slot(node_id)),
+        }
+    }
+
+    /// The bitmap slot of a peer that is known to have one.
     pub(in crate::replica) fn slot(&self, node_id: usize) -> usize {
+        if let Some(map) = &self.slot_map {
+            return map.get(node_id).unwrap_or(0);
+        }
         match self.superblock.format {
             Format::V08 => 0,
             Format::V09 => self.superblock.peers[node_id].bitmap_index.unwrap_or(0) as usize,

@@ -8,10 +8,10 @@ use crate::model::ids::{CommandId, NodeId, VolumeNumber};
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::event::DiskError;
-use crate::replica::index::PeerIndex;
+use crate::replica::index::{PEER_SLOTS, PeerIndex};
 use crate::replica::output::Output;
 use crate::replica::random::Random;
-use crate::replica::settings::{PEERS_MAX, Settings};
+use crate::replica::settings::Settings;
 use crate::replica::state::View;
 
 /// The services and facts for one volume.
@@ -23,7 +23,7 @@ pub(in crate::replica) struct Context<'a> {
     pub(in crate::replica) device_sectors: &'a mut u64,
     pub(in crate::replica) random: &'a mut Random,
     pub(in crate::replica) resource: &'a Settings,
-    pub(in crate::replica) peer_names: [&'a str; PEERS_MAX],
+    pub(in crate::replica) peer_names: [&'a str; PEER_SLOTS],
     pub(in crate::replica) facts: Facts,
 }
 
@@ -43,11 +43,19 @@ pub(in crate::replica) struct Facts {
     pub(in crate::replica) disk_state: DiskState,
     /// True if a usable disk is attached.
     pub(in crate::replica) has_disk: bool,
+    pub(in crate::replica) is_multi_copy: bool,
+    /// Under multi-copy rules: true while this node is the copy in a session, or is being promoted.
+    pub(in crate::replica) expects_writes: bool,
     /// The configured peers, by index.
-    pub(in crate::replica) peers: [Option<PeerFacts>; PEERS_MAX],
+    pub(in crate::replica) peers: [Option<PeerFacts>; PEER_SLOTS],
 }
 
 impl Facts {
+    /// The same facts as if no peer were configured.
+    pub(in crate::replica) fn without_peers(self) -> Self {
+        Self { peers: [None; PEER_SLOTS], ..self }
+    }
+
     pub(super) fn peers(&self) -> impl Iterator<Item = &PeerFacts> {
         self.peers.iter().flatten()
     }

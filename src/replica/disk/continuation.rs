@@ -48,4 +48,8 @@ pub(in crate::replica) enum Then {
     SizeDurable(u64),
     /// Every bit that the activity log covered is written: the superblock may clear PRIMARY_IND. Holds the attempt.
     ClearPrimaryInd(u64),
+    /// The bitmap is written for the multi-copy metadata commit with this number: apply its change.
+    CommitPages(u64),
+    /// The superblock of the multi-copy metadata commit with this number is durable.
+    CommitDurable(u64),
 }

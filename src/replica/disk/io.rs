@@ -16,6 +16,7 @@ use std::ops::Range;
 
 use super::attached::Disk;
 use super::checkpoints::Checkpoints;
+use super::slots::MemoryMarks;
 use super::store::Store;
 use crate::activity_log::{Begin, Mode};
 use crate::model::ids::Ticket;
@@ -65,6 +66,10 @@ pub(in crate::replica) enum Pending {
     Comparison(ComparisonKey),
     /// A run of an online repair.
     Repair(RunKey),
+    /// A read for the verify or the repair of a multi-copy volume, with its id.
+    LockedRead(VolumeIndex, u64),
+    /// Zeroes for the space by which a multi-copy volume grows.
+    AddedSpace(VolumeIndex),
     /// The read of old contents for a snapshot, for blocks `first..end`.
     SnapshotRead {
         volume: VolumeIndex,
@@ -102,6 +107,7 @@ pub(in crate::replica) struct LocalDisk<'a> {
     pub(in crate::replica) sectors: u64,
     /// The attached disk, which may be failing.
     pub(in crate::replica) attached: &'a mut Option<Disk>,
+    pub(in crate::replica) memory_marks: &'a mut Option<MemoryMarks>,
     pub(in crate::replica) counters: &'a mut Counters,
     pub(in crate::replica) record: &'a mut RecordState,
     pub(in crate::replica) checkpoints: &'a mut Checkpoints,

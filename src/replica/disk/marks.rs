@@ -1,13 +1,34 @@
-//! Sets, clears and lists the out-of-sync bits of a volume. Without an attached disk there are none.
+//! Sets, clears and lists the out-of-sync bits of a volume. Without an attached disk there are none, except on the
+//! diskless Primary of a multi-copy resource.
 
 use std::ops::Range;
 
 use super::attached::Disk;
 use super::io::LocalDisk;
+use super::slots::MemoryMarks;
+use crate::bitmap::Bitmap;
 use crate::model::ids::NodeId;
 use crate::model::units::{BlockIndex, SECTOR_BYTES, SectorRange};
 
+/// The bitmap that has a slot for `node`, and that slot.
+pub(in crate::replica) fn find_slot<'a>(
+    disk: Option<&'a Disk>,
+    memory: Option<&'a MemoryMarks>,
+    node: NodeId,
+) -> Option<(&'a Bitmap, usize)> {
+    match (disk, memory) {
+        (Some(disk), _) => Some((&disk.bitmap, disk.try_slot(node.index())?)),
+        (None, Some(marks)) => Some((&marks.bitmap, marks.slot_map.get(node.index())?)),
+        (None, None) => None,
+    }
+}
+
 impl Disk {
+    /// The number of blocks out of sync with a peer.
+    pub(in crate::replica) fn bits_left(&self, peer: NodeId) -> u64 {
+        self.bitmap.count(self.slot(peer.index()))
+    }
+
     /// The runs of blocks that are out of sync with a peer, from block `from` on.
     pub(in crate::replica) fn marked_ranges(&self, peer: NodeId, mut from: u64) -> impl Iterator<Item = Range<u64>> {
         let (slot, blocks) = (self.slot(peer.index()), self.bitmap.blocks());
@@ -17,17 +38,22 @@ impl Disk {
             Some(first.0..from)
         })
     }
-
-    /// The number of blocks out of sync with a peer.
-    pub(in crate::replica) fn bits_left(&self, peer: NodeId) -> u64 {
-        self.bitmap.count(self.slot(peer.index()))
-    }
 }
 
 impl LocalDisk<'_> {
+    /// The bitmap that has a slot for `node`, and that slot.
+    pub(in crate::replica) fn slot_mut(&mut self, node: NodeId) -> Option<(&mut Bitmap, usize)> {
+        match (self.attached.as_mut(), self.memory_marks.as_mut()) {
+            (Some(disk), _) => disk.try_slot(node.index()).map(|slot| (&mut disk.bitmap, slot)),
+            (None, Some(marks)) => marks.slot_map.get(node.index()).map(|slot| (&mut marks.bitmap, slot)),
+            (None, None) => None,
+        }
+    }
+
     /// The number of blocks out of sync with a peer.
     pub(in crate::replica) fn bits_left(&self, peer: NodeId) -> u64 {
-        self.attached.as_ref().map_or(0, |disk| disk.bits_left(peer))
+        find_slot(self.attached.as_ref(), self.memory_marks.as_ref(), peer)
+            .map_or(0, |(bitmap, slot)| bitmap.count(slot))
     }
 
     /// The runs of blocks that are out of sync with a peer, from block `from` on.
@@ -37,17 +63,17 @@ impl LocalDisk<'_> {
 
     /// Marks every block that the range touches as out of sync with one peer.
     pub(in crate::replica) fn set_bits(&mut self, peer: NodeId, range: SectorRange) {
-        if let Some(disk) = self.attached {
+        if let Some((bitmap, slot)) = self.slot_mut(peer) {
             let (first, end) = range.blocks_touched();
-            disk.bitmap.set_range(disk.slot(peer.index()), first, end);
+            bitmap.set_range(slot, first, end);
         }
     }
 
     /// Marks the whole volume out of sync, for a full resync without a bitmap exchange.
     pub(in crate::replica) fn set_all_bits(&mut self, peer: NodeId) {
         self.mark_in_checkpoints(None);
-        if let Some(disk) = self.attached {
-            disk.bitmap.set_all(disk.slot(peer.index()));
+        if let Some((bitmap, slot)) = self.slot_mut(peer) {
+            bitmap.set_all(slot);
         }
     }
 
@@ -64,10 +90,10 @@ impl LocalDisk<'_> {
     /// running resync must record as its progress.
     #[must_use]
     pub(in crate::replica) fn clear_bits(&mut self, peer: NodeId, range: SectorRange) -> Option<u64> {
-        let disk = self.attached.as_mut()?;
         let (first, end) = range.blocks_covered(self.sectors);
-        disk.bitmap.clear_range(disk.slot(peer.index()), first, end);
-        Some(disk.bits_left(peer))
+        let (bitmap, slot) = self.slot_mut(peer)?;
+        bitmap.clear_range(slot, first, end);
+        Some(bitmap.count(slot))
     }
 
     /// Marks a range (`None`: everything) as changed in all checkpoints. The disks may differ there without any write,

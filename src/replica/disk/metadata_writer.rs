@@ -256,7 +256,9 @@ impl LocalDisk<'_> {
         payload: Bytes,
         stable: bool,
     ) {
-        let preflush = stable && !Mutant::MetadataWithoutPreflush.active();
+        let skips_preflush = Mutant::MetadataWithoutPreflush.active()
+            || Mutant::SessionWithoutFlush.active() && matches!(pending, Pending::Superblock(_));
+        let preflush = stable && !skips_preflush;
         let operation = DiskOperation::Write { area: Area::Metadata, offset, payload, preflush, fua: stable };
         self.submit_direct(out, pending, operation);
     }

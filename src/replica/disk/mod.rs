@@ -7,7 +7,7 @@
 //! | `io` | activity log pins; submission and completion of disk operations |
 //! | `metadata_writer`, `continuation` | the order of metadata writes, and the work that waits for them |
 //! | `superblock` | the flags and the bytes of the next superblock |
-//! | `marks` | out-of-sync bits |
+//! | `marks`, `slots` | out-of-sync bits, and the owners of the slots of a multi-copy volume |
 //! | `attach`, `detach` | reading and recovering the metadata; closing and releasing the disk |
 //! | `owner`, `node_ids`, `contents` | checks that refuse a wrong disk, or a size that would cut off data |
 //! | `resize`, `metadata_move` | online resize, and moving internal metadata to the new end of the device |
@@ -33,12 +33,13 @@ mod continuation;
 pub(super) mod detach;
 pub(super) mod error;
 pub(super) mod io;
-mod marks;
+pub(super) mod marks;
 mod metadata_move;
 pub(super) mod metadata_writer;
 mod node_ids;
 mod owner;
 pub(super) mod resize;
+pub(super) mod slots;
 pub(super) mod state;
 pub(crate) mod store;
 mod superblock;

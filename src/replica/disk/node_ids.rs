@@ -13,7 +13,6 @@ use crate::metadata::superblock::Superblock;
 use crate::model::ids::NodeId;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
-use crate::replica::settings::Settings;
 
 impl Backing {
     /// Lets the next attach take over a disk that carries the peer's node id.
@@ -23,7 +22,7 @@ impl Backing {
 
     /// Renumbers a superblock that has just been read, if that is permitted and needed. The attach writes it back.
     pub(super) fn swap_node_ids(&self, cx: &mut Context<'_>, superblock: &mut Superblock) {
-        let Some(peer) = cx.resource.sole_peer() else { return };
+        let Some(peer) = cx.resource.sole_peer().filter(|_| !cx.facts.is_multi_copy) else { return };
         let (own, other) = (cx.resource.node_id, peer.node_id);
         if !self.may_swap_node_ids || superblock.node_id != Some(other) {
             return;
@@ -42,16 +41,21 @@ impl Backing {
     }
 }
 
+/// The peers that need a bitmap slot at attach. A multi-copy volume assigns its slots later (`slots`).
+pub(super) fn slot_owners(cx: &Context<'_>) -> Vec<NodeId> {
+    cx.resource.peers.iter().filter(|_| !cx.facts.is_multi_copy).map(|peer| peer.node_id).collect()
+}
+
 /// Enters the node IDs in v09 metadata, which lacks them when new. A peer without a bitmap slot gets a free one;
 /// [`Superblock::check_node`] has verified that one exists.
-pub(super) fn assign(settings: &Settings, superblock: &mut Superblock) {
+pub(super) fn assign(cx: &Context<'_>, superblock: &mut Superblock) {
     if superblock.format == Format::V08 {
         return;
     }
-    superblock.node_id = Some(settings.node_id);
-    for peer in &settings.peers {
+    superblock.node_id = Some(cx.resource.node_id);
+    for peer in slot_owners(cx) {
         let free = superblock.free_slot();
-        let entry = &mut superblock.peers[peer.node_id.index()];
+        let entry = &mut superblock.peers[peer.index()];
         entry.flags.insert(PeerFlags::NODE_EXISTS);
         entry.bitmap_index = entry.bitmap_index.or(free);
     }

@@ -163,8 +163,9 @@ impl Store {
                 && view.pdsk > DiskState::Negotiating
                 && view.pdsk != DiskState::Unknown
         };
-        ownership.is_confirmed |= facts.disk_state > DiskState::Negotiating
-            && (facts.role == Role::Primary || facts.peers().any(is_compared));
+        let is_accepted = if facts.is_multi_copy { facts.expects_writes } else { facts.peers().any(is_compared) };
+        ownership.is_confirmed |=
+            facts.disk_state > DiskState::Negotiating && (facts.role == Role::Primary || is_accepted);
         if ownership.is_confirmed {
             ownership.expected.label.encode(block);
         }

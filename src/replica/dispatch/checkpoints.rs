@@ -50,7 +50,8 @@ impl Resource {
         call: impl FnOnce(&mut Checkpoints, &mut Context<'_>) -> T,
     ) -> T {
         let peer_in_sync = self.checkpoint_peer(volume).map(|peer| self.peers[peer].settings.node_id);
-        let reply_bytes = self.peers.sole_peer().and_then(|peer| peer.link()).map_or(0, |link| link.reply_bytes());
+        let reply_bytes =
+            self.sole_peer().and_then(|peer| self.peers[peer].link()).map_or(0, |link| link.reply_bytes());
         let peer = self.sole_peer().map(|peer| (peer, self.must_throttle(peer)));
         let writes_in_flight = || {
             // A write that is already on this disk may be refused by another Primary and resent later.

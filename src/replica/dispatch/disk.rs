@@ -26,7 +26,7 @@ use crate::wire::packet::Sizes;
 
 /// The context and the outcomes.
 impl Resource {
-    fn disk_facts(&self, volume: VolumeIndex) -> Facts {
+    pub(in crate::replica) fn disk_facts(&self, volume: VolumeIndex) -> Facts {
         let peer_facts = |peer: PeerIndex| {
             let state = self.peers.get(peer)?;
             let sizes = state.volumes[volume].connection.sizes();
@@ -52,6 +52,8 @@ impl Resource {
             role: self.role,
             disk_state: state.disk_state,
             has_disk: state.has_disk(),
+            is_multi_copy: self.is_multi_copy(),
+            expects_writes: self.expects_writes(volume),
             peers: std::array::from_fn(|peer| peer_facts(PeerIndex(peer))),
         }
     }
@@ -91,7 +93,9 @@ impl Resource {
             Outcome::MetadataLoaded(loaded) => {
                 self.load_last_shutdown(volume);
                 self.check_snapshot_disk(volume);
-                self.record_disk_found(volume);
+                if !self.is_multi_copy() {
+                    self.record_disk_found(volume);
+                }
                 self.with_backing(volume, |backing, cx| backing.read_bitmap(cx, loaded));
             }
             Outcome::AttachReady => self.finish_attach(volume),
@@ -106,6 +110,7 @@ impl Resource {
                 self.volumes[volume].snapshots.on_superblock_written();
                 self.open_gates(volume);
             }
+            Outcome::CapacityKnown(placed) if self.is_multi_copy() => self.on_capacity_known(volume, placed),
             Outcome::CapacityKnown(placed) => {
                 self.reply_to_capacity_requests(volume);
                 self.run_backing(volume, |backing, cx| backing.continue_resize(cx, placed));
@@ -237,6 +242,7 @@ impl Resource {
             Then::BitsBeforeSuperblock | Then::PagesRestored | Then::SendGeneration => {}
             // `abandon_resize` has handled these.
             Then::SizePages(_) | Then::SizeDurable(_) => {}
+            Then::CommitPages(_) | Then::CommitDurable(_) => {}
             Then::SourcePages(_) | Then::SourceReady(_) => {}
             Then::TargetPages(_) | Then::TargetReady(_) | Then::TargetPagesFinal(_) | Then::TargetFinished(_) => {}
         }
@@ -244,6 +250,7 @@ impl Resource {
 
     fn continue_with(&mut self, volume: VolumeIndex, then: Then) {
         self.out.needs_another_pass = true;
+        self.note_copy_change();
         match then {
             Then::Answer(id) => self.reply_to_command(id, Ok(())),
             Then::Invalidated(id) => self.after_superblock(volume, Then::Answer(id)),
@@ -262,6 +269,8 @@ impl Resource {
             Then::Closed => self.run_backing(volume, |_, cx| cx.finish_close()),
             Then::BitsBeforeSuperblock | Then::PagesRestored => self.settle_disk(volume),
             Then::SendGeneration => self.send_new_generation(volume),
+            Then::CommitPages(number) => self.on_commit_pages_written(volume, number),
+            Then::CommitDurable(number) => self.on_commit_durable(volume, number),
             Then::SizePages(sectors) => self.with_backing(volume, |_, cx| cx.on_size_pages_written(sectors)),
             Then::SizeDurable(sectors) => self.on_size_durable(volume, sectors),
             Then::ClearPrimaryInd(attempt) => self.with_backing(volume, |_, cx| cx.clear_primary_ind(attempt)),

@@ -1,5 +1,6 @@
 //! Calls the parts of `connection` that exchange options, sizes and resync parameters, and routes their outcomes.
 
+use crate::model::mutants::Mutant;
 use crate::model::state::ConnectionState;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
@@ -17,7 +18,9 @@ use crate::wire::packet::{ConnectionFeatures, Packet, Protocol, Sizes, SyncParam
 /// Features, authentication and options.
 impl Resource {
     pub(in crate::replica) fn own_features(&self, peer: PeerIndex) -> ConnectionFeatures {
-        handshake::own_features(&self.peers[peer].settings, self.lease.gate().is_managed())
+        let own = handshake::own_features(&self.peers[peer].settings, self.lease.gate().is_managed());
+        let rules = if self.is_multi_copy() { Features::MULTI_COPY } else { Features::NONE };
+        ConnectionFeatures { features: own.features.with(rules), ..own }
     }
 
     pub(in crate::replica) fn own_protocol(&self, peer: PeerIndex) -> Protocol {
@@ -48,6 +51,9 @@ impl Resource {
                         .expect("a packet came from it")
                         .accept_cluster_handshake(theirs.incarnation);
                     self.settle_kept_writes(peer);
+                    if self.is_multi_copy() {
+                        self.on_copy_link_up(peer);
+                    }
                 }
             }
             Err(failure) => self.fail_link(peer, failure),
@@ -57,6 +63,11 @@ impl Resource {
     /// Sends the connection options, then every volume's parameters, sizes, UUIDs and state, without waiting for
     /// replies.
     fn send_configuration(&mut self, peer: PeerIndex) {
+        if self.is_multi_copy() && !self.has_multi_copy_link(peer) {
+            let reason = "the peer runs kernel DRBD, an older shimai, or a configuration with two hosts; upgrade it, and give all \
+                 nodes the same configuration";
+            return self.disconnect_and_retry(peer, reason);
+        }
         if !self.has_feature(peer, Features::WSAME) && self.begin_due_generations(peer) {
             let reason = "a peer of this version can follow a frozen Primary only under a new generation";
             return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
@@ -69,6 +80,12 @@ impl Resource {
             && !self.volumes.is_empty()
         {
             self.send_extension(VolumeIndex::FIRST, peer, &Extension::NbdPortOffset(offset));
+        }
+        if self.is_multi_copy() {
+            return;
+        }
+        if Mutant::CopyMessageInPair.active() {
+            self.send_status(VolumeIndex::FIRST, peer);
         }
         // For all volumes first: the comparison of one may end the connection before the next is read.
         self.volumes.indices().skip(1).for_each(|volume| self.send_record_for_comparison(volume, peer));
@@ -201,6 +218,10 @@ impl Resource {
     /// Applies the locally changed resync rate settings, replacing the peer's, and sends them to the peer.
     pub(in crate::replica) fn apply_local_sync_rate(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
+            if self.is_multi_copy() {
+                self.set_sync_rate(volume, peer, self.session_rate(volume, peer));
+                continue;
+            }
             self.peers[peer].volumes[volume].connection.forget_peer_rate();
             self.set_sync_rate(volume, peer, self.volumes[volume].settings.resync);
             if self.view(volume, peer).conn >= ConnectionState::Connected {

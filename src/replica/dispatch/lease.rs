@@ -14,6 +14,11 @@ impl Resource {
     /// Applies a new grant or lease from the cluster manager, and releases the replies that it allows.
     pub(in crate::replica) fn on_grant(&mut self, grant: Option<Grant>) {
         let before = self.lease.replace_grant(grant);
+        if self.is_multi_copy() {
+            // The in-sync set arrives in the view.
+            self.out.needs_another_pass = true;
+            return self.lease.release_replies(&mut self.out, self.role);
+        }
         for peer in self.peers.indices() {
             let is_behind = || self.volumes.indices().any(|volume| self.view(volume, peer).pdsk != DiskState::UpToDate);
             if !before.counts(peer) && self.lease.gate().counts(peer) && is_behind() {

@@ -46,13 +46,18 @@ impl Resource {
                 self.on_cluster_handshake(peer, Some(&theirs));
                 return;
             }
+            Packet::ConnectionStateChangeRequest(_) if self.is_multi_copy() => {
+                return self.refuse_packet(peer, &packet);
+            }
             Packet::ConnectionStateChangeRequest(change) => return self.on_connection_change_request(peer, change),
             _ => {}
         }
         let Some(volume) = self.volume_of(number) else {
             return self.on_unknown_volume(peer, number, &packet);
         };
-        self.on_volume_packet(volume, peer, packet);
+        if !(self.is_multi_copy() && self.intercept_data_packet(volume, peer, &packet)) {
+            self.on_volume_packet(volume, peer, packet);
+        }
     }
 
     fn on_unknown_volume(&mut self, peer: PeerIndex, number: VolumeNumber, packet: &Packet) {
@@ -69,7 +74,7 @@ impl Resource {
         }
     }
 
-    fn packet_name(&self, peer: PeerIndex, packet: &Packet) -> String {
+    pub(in crate::replica) fn packet_name(&self, peer: PeerIndex, packet: &Packet) -> String {
         packet.command(self.version(peer)).map_or_else(|| "unknown".to_owned(), |command| command.to_string())
     }
 
@@ -121,6 +126,7 @@ impl Resource {
             Packet::Ping => return self.send_connection(peer, Stream::Meta, &Packet::PingAck),
             Packet::PingAck => return self.on_ping_ack(peer),
             Packet::BarrierAck { barrier, writes } => return self.on_barrier_ack(peer, barrier, writes),
+            Packet::ConnectionStateChangeReply(_) if self.is_multi_copy() => return self.refuse_packet(peer, &packet),
             Packet::ConnectionStateChangeReply(code) => return self.on_change_reply(peer, code),
             Packet::DelayProbe | Packet::Ignored(_) => return,
             _ => {}
@@ -128,6 +134,9 @@ impl Resource {
         let Some(volume) = self.volume_of(number) else {
             return self.on_unknown_volume(peer, number, &packet);
         };
+        if self.is_multi_copy() && self.intercept_meta_packet(peer, &packet) {
+            return;
+        }
         if let Some(sequence) = packet.block_ack().map(|ack| ack.sequence) {
             self.note_sequence(volume, peer, sequence);
         }
@@ -177,6 +186,10 @@ impl Resource {
         let Some(link) = self.peers[peer].link_mut() else { return };
         match link.take_extension(volume.is_some()).map(|message| volume.zip(message)) {
             Ok(None) => {}
+            Ok(Some((volume, Extension::Copy(message)))) => self.on_copy_message(volume, peer, message),
+            Ok(Some((_, Extension::Record(_) | Extension::Repair(..)))) if self.is_multi_copy() => {
+                self.refuse_packet(peer, &Packet::Ignored(EXTENSION))
+            }
             Ok(Some((volume, Extension::Record(theirs)))) => self.on_record_message(volume, peer, theirs),
             Ok(Some((_, Extension::NbdPortOffset(offset)))) => self.on_nbd_port_offset(peer, offset),
             Ok(Some((volume, Extension::Repair(id, step)))) => self.on_repair_step(volume, peer, id, step),

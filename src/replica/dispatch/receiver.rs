@@ -92,7 +92,7 @@ impl Resource {
         call: impl FnOnce(&mut PeerVolumeReceiver, &mut ThrottleContext<'_>) -> T,
     ) -> T {
         let (now, view, left) = (self.out.now, self.view(volume, peer), self.bits_left(volume, peer));
-        let (settings, at) = (&self.volumes[volume].settings.resync, &mut self.peers[peer].volumes[volume]);
+        let (settings, at) = (&self.session_rate(volume, peer), &mut self.peers[peer].volumes[volume]);
         let mut context = ThrottleContext { now, view, left, settings, resync: &at.resync, counters: &mut at.counters };
         call(&mut at.receiver, &mut context)
     }
@@ -123,12 +123,13 @@ impl Resource {
                 Err(reason) => return self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
             };
         let range = incoming.range();
-        let for_diskless = view.pdsk < DiskState::Inconsistent && self.volumes[volume].has_disk();
+        let pending = self.is_multi_copy().then(|| self.add_received_write(volume, range));
+        let for_diskless = pending.is_none() && view.pdsk < DiskState::Inconsistent && self.volumes[volume].has_disk();
         if for_diskless {
             self.mark_out_of_sync(volume, range);
             self.ensure_primary_ind(volume);
         }
-        let (from, header) = (&mut self.peers[peer], WriteHeader { volume, peer, range, for_diskless });
+        let (from, header) = (&mut self.peers[peer], WriteHeader { volume, peer, range, for_diskless, pending });
         let key =
             self.receiver.accept_write(&mut from.receiver, &mut from.volumes[volume].receiver, header, incoming, view);
         self.with_receiver(volume, peer, |receiver, context| receiver.on_write_received(context, key));
@@ -151,9 +152,10 @@ impl Resource {
     }
 
     pub(in crate::replica) fn finish_peer_write(&mut self, key: PeerWriteKey, result: Result<(), DiskError>) {
-        let WriteHeader { volume, peer, range, .. } = self.receiver.write(key).header();
+        let WriteHeader { volume, peer, range, pending, .. } = self.receiver.write(key).header();
         let write = self.receiver.remove_write(&mut self.peers[peer].receiver, key);
-        if let Some(incarnation) = write.pin() {
+        let pin = pending.map_or(write.pin(), |number| self.on_received_write_done(volume, number, write.pin()));
+        if let Some(incarnation) = pin {
             self.unpin_extents(volume, incarnation, range);
         }
         if result.is_err() {

@@ -30,6 +30,10 @@ impl Resource {
             acked_pings: self.peers[peer].link().map(|link| link.pings_acked()),
             has_crashed_primary: tuples.iter().flatten().any(|tuple| tuple.crashed_primary),
             is_detaching: self.commands.detaches(volume),
+            slot_node: self.slot_node(volume, peer),
+            is_multi_copy: self.is_multi_copy(),
+            is_catch_up: self.is_catch_up(volume, peer),
+            reads_remotely: self.source_peer().is_some(),
         }
     }
 
@@ -91,6 +95,8 @@ impl Resource {
                 self.run_syncer(volume, peer, |syncer, context| syncer.finish_without_final_state(context));
             }
             Outcome::SourceFinished { is_clean } => self.finish_source(volume, peer, is_clean),
+            Outcome::ReadRemotely(key, range) => self.read_for_resync(volume, key, range),
+            Outcome::TargetFinished if self.is_multi_copy() => self.on_copy_resynced(volume),
             Outcome::TargetFinished => self.finish_target(volume, peer),
             Outcome::DiskFailed(error, attempt) => self.on_data_error(volume, &error, attempt),
             Outcome::ProtocolError(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
@@ -159,7 +165,7 @@ impl Resource {
         self.run_syncer(volume, peer, |syncer, context| syncer.start_read(context, key));
     }
 
-    pub(super) fn on_source_read(&mut self, key: SourceReadKey, result: Result<Bytes, DiskError>) {
+    pub(in crate::replica) fn on_source_read(&mut self, key: SourceReadKey, result: Result<Bytes, DiskError>) {
         let (volume, peer) = self.resync.source_read_owner(key);
         self.run_syncer(volume, peer, |syncer, context| syncer.on_read(context, key, result));
     }

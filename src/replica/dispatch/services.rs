@@ -64,7 +64,7 @@ impl Resource {
 
     /// The number of blocks out of sync with a peer.
     pub(in crate::replica) fn bits_left(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
-        self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.bits_left(self.peers[peer].settings.node_id))
+        self.volumes[volume].bits_left(self.slot_node(volume, peer))
     }
 
     pub(in crate::replica) fn set_all_bits(&mut self, volume: VolumeIndex, peer: PeerIndex) {
@@ -124,6 +124,8 @@ impl Resource {
             Pending::TargetFlush(volume, peer, number) => self.on_target_flushed(volume, peer, number, done),
             Pending::Comparison(key) => self.on_comparison_read(key, result),
             Pending::Repair(key) => self.on_repair_io(key, result),
+            Pending::LockedRead(volume, id) => self.on_locked_local_read(volume, id, result),
+            Pending::AddedSpace(volume) => self.on_added_space_zeroed(volume, done),
             Pending::SnapshotRead { volume, number, first, end } => {
                 self.run_snapshots(volume, |snapshots, context| {
                     snapshots.on_blocks_read(context, number, (first, end), result)
@@ -149,6 +151,8 @@ impl Resource {
             | Pending::LocalFlush(volume, _)
             | Pending::EpochFlush(volume, _)
             | Pending::Abandoned(volume)
+            | Pending::LockedRead(volume, _)
+            | Pending::AddedSpace(volume)
             | Pending::TargetChecksum(volume, ..)
             | Pending::TargetFlush(volume, ..)
             | Pending::SnapshotRead { volume, .. }

@@ -268,6 +268,7 @@ impl Resource {
         self.out.now = now;
         std::mem::swap(&mut self.out.actions, actions);
         match (self.sole_peer(), request) {
+            (None, _) if self.is_multi_copy() => self.refuse_two_copy_command(id, "verify"),
             (None, _) => self.reply_to_command(id, Err(StateRefusal::NoNetConfig.into())),
             (Some(_), DifferenceRequest::WaitForVerify) => self.volumes[volume].verify.add_waiter(id),
             (Some(peer), DifferenceRequest::Inspect) => {
@@ -288,7 +289,7 @@ impl Resource {
     #[must_use]
     pub fn differences(&self, volume: usize, ranges_max: usize) -> Option<Differences> {
         let volume = VolumeIndex(volume);
-        let peer = self.peers.indices().find(|peer| self.verify_facts(volume, *peer).are_both_current())?;
+        let peer = self.sole_peer().filter(|peer| self.verify_facts(volume, *peer).are_both_current())?;
         Some(differences::list(&self.volumes[volume], self.peers[peer].settings.node_id, ranges_max))
     }
 

@@ -138,7 +138,7 @@ fn check_peer(expected: &Expectation, found: Option<&Introduction>) -> Verdict {
     // Either side may have raised its lowest accepted epoch above the other's grant.
     for (epoch, floor) in [(found.epoch, own.floor), (own.epoch, found.floor)] {
         if let Some(epoch) = epoch.filter(|epoch| *epoch < floor) {
-            if Mutant::AcceptOldHolderData.active() {
+            if Mutant::AcceptOldHolderData.active() || Mutant::AcceptOldSession.active() {
                 return Verdict::Accept;
             }
             return Verdict::Refuse(Rejection::Epoch { epoch, floor });

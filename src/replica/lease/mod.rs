@@ -12,7 +12,8 @@
 //! resynced when it returns.
 //!
 //! Invariants: a loss is reported once, and stays reported until the replica has left the in-sync set, the peer has
-//! caught up, or the tenure has ended. Successful replies are held only while the lease is expired.
+//! caught up, or the tenure has ended. Successful replies are held only while the lease is expired, or while a
+//! multi-copy Primary lacks copies.
 //!
 //! `state` holds the state, and `reply_gate` decides whether a reply may be sent. `tenure` applies grants and holds
 //! replies, `in_sync_set` reports losses and restricts the direction of a resync, and `cluster_handshake` checks the

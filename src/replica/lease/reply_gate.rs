@@ -36,6 +36,8 @@ pub(in crate::replica) struct ReplyGate {
     grant: Option<Grant>,
     /// True if replies are held until a lost peer is known not to be in use, regardless of the in-sync set.
     frozen: bool,
+    /// True while a multi-copy Primary lacks its source, the minimum of copies, or a required copy.
+    lacks_copies: bool,
     /// True if the tenure has ended. Remaining requests get errors, which may always be sent.
     is_over: bool,
 }
@@ -66,6 +68,15 @@ impl ReplyGate {
     /// True if the gate is closed until the peer is fenced.
     pub(in crate::replica) fn is_frozen(self) -> bool {
         self.frozen
+    }
+
+    /// True if requests and replies wait for the copies of a multi-copy resource.
+    pub(in crate::replica) fn lacks_copies(self) -> bool {
+        self.lacks_copies && !self.is_over
+    }
+
+    pub(super) fn set_lacks_copies(&mut self, lacks_copies: bool) {
+        self.lacks_copies = lacks_copies;
     }
 
     /// True if the tenure has ended, so no request succeeds any more.

@@ -19,7 +19,7 @@ pub(in crate::replica) struct LeaseState {
     pub(super) expected: Vec<Expectation>,
     /// Whether the local replica is in the in-sync set. `None` until the cluster manager has reported it.
     pub(super) is_in_sync_set: Option<bool>,
-    /// Replies that wait for the lease to be renewed.
+    /// Replies that wait for the lease to be renewed, or for the copies of a multi-copy resource.
     pub(super) held_replies: Vec<Reply>,
 }
 
@@ -33,6 +33,11 @@ impl LeaseState {
             is_in_sync_set: None,
             held_replies: Vec::new(),
         }
+    }
+
+    /// Makes room for one more peer.
+    pub(in crate::replica) fn add_peer(&mut self) {
+        self.peer_loss_reported.push(false);
     }
 
     /// The reply gate, for queries.

@@ -34,19 +34,38 @@ impl LeaseState {
         // A Secondary's lease is never renewed, so I/O that was in flight at the demotion would wait forever.
         let is_over = self.gate.is_over() || (is_lapsed && role != Role::Primary);
         let result = if is_over { result.and(Err(RequestError::NotPrimary)) } else { result };
-        if result.is_ok() && is_lapsed {
+        if result.is_ok() && (is_lapsed || self.gate.lacks_copies()) {
             return self.held_replies.push((id, result));
         }
         out.actions.push(Action::Reply { id, result });
     }
 
-    /// Sends the held replies, unless the lease is still expired. After the tenure they become errors.
+    /// Sends the held replies, unless the lease is still expired or copies are still missing. After the tenure they become errors.
     pub(in crate::replica) fn release_replies(&mut self, out: &mut Output, role: Role) {
-        if !self.gate.is_lapsed(out.now) {
+        if !self.gate.is_lapsed(out.now) && !self.gate.lacks_copies() {
             for (id, result) in std::mem::take(&mut self.held_replies) {
                 self.reply(out, role, id, result);
             }
         }
+    }
+
+    /// Closes or opens the reply gate for the copies of a multi-copy resource. `release_replies` follows an opening.
+    pub(in crate::replica) fn set_lacks_copies(&mut self, lacks_copies: bool) {
+        self.gate.set_lacks_copies(lacks_copies);
+    }
+
+    /// Holds a request that cannot succeed here until the tenure ends, when its client turns to the next Primary.
+    pub(in crate::replica) fn hold_until_tenure_ends(&mut self, id: RequestId) {
+        self.held_replies.push((id, Err(RequestError::NotPrimary)));
+    }
+
+    pub(in crate::replica) fn has_held_replies(&self) -> bool {
+        !self.held_replies.is_empty()
+    }
+
+    /// Fails the requests whose replies are held.
+    pub(in crate::replica) fn fail_held_replies(&mut self, out: &mut Output, error: RequestError) {
+        out.actions.extend(self.held_replies.drain(..).map(|(id, _)| Action::Reply { id, result: Err(error) }));
     }
 
     /// Closes the reply gate until a lost peer is fenced. Returns false if it was frozen already.

@@ -61,6 +61,8 @@ pub(in crate::replica) struct WriteHeader {
     /// True if the sender had no usable disk. Its own replica misses the write, so the range was marked out of sync on
     /// receipt, before any bitmap exchange, and the local activity log covers it.
     pub(in crate::replica) for_diskless: bool,
+    /// Under multi-copy rules, the write's number among the volume's pending writes. The activity log covers it.
+    pub(in crate::replica) pending: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,7 +193,7 @@ impl ReceiverState {
             from_diskless: view.pdsk <= DiskState::Failed,
             conflict: None,
             orphaned: false,
-            must_fail: has_stale_view(view),
+            must_fail: header.pending.is_none() && has_stale_view(view),
             pin: None,
         })
     }
@@ -261,7 +263,8 @@ impl ReceiverState {
             context.of_volume.gated_writes.push(key);
             return Outcome::Continue;
         }
-        if !write.must_fail && write.header.for_diskless && context.disk.usable().is_some() {
+        let is_pending = write.header.pending.is_some() && !Mutant::CopySkipsActivityLog.active();
+        if !write.must_fail && (write.header.for_diskless || is_pending) && context.disk.usable().is_some() {
             write.stage = Stage::AwaitingExtents;
             return Outcome::NeedsExtents;
         }

@@ -46,6 +46,7 @@ impl Resource {
         self.suspended
             || self.suspended_no_data
             || self.lease.gate().is_frozen()
+            || self.lease.gate().lacks_copies()
             || self.lease.gate().is_lapsed(self.out.now)
             || self.promotion_is_pending(volume)
             || self.must_postpone_writes(volume)
@@ -55,6 +56,9 @@ impl Resource {
     /// to admitted writes that waited for their range or the log.
     pub(super) fn must_postpone_writes(&self, volume: VolumeIndex) -> bool {
         use ConnectionState as C;
+        if self.is_multi_copy() {
+            return false;
+        }
         let state = &self.volumes[volume];
         let undecided = matches!(state.disk_state, DiskState::Attaching | DiskState::Negotiating);
         let exchanging = self.peers.indices().any(|peer| {
@@ -118,7 +122,7 @@ impl Resource {
         if pieces == 0 {
             return self.reply(id, Ok(Vec::new()));
         }
-        let parent = self.requests.write_requests.insert(WriteRequest { id, pieces, error: None });
+        let parent = self.requests.write_requests.insert(WriteRequest { id, pieces, error: None, is_repair: false });
         for number in 0..pieces as u64 {
             let start = range.start.0 + number * most;
             let piece = SectorRange { start: Sector(start), sectors: most.min(range.end().0 - start) };
@@ -137,7 +141,7 @@ impl Resource {
     }
 
     /// The most bytes of this kind of content that the peer accepts in one packet.
-    pub(super) fn piece_limit(&self, volume: VolumeIndex, peer: PeerIndex, content: &Content) -> u64 {
+    pub(in crate::replica) fn piece_limit(&self, volume: VolumeIndex, peer: PeerIndex, content: &Content) -> u64 {
         match content {
             Content::Data(_) => u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes()),
             Content::Zeroes { unmap } => self.zero_piece_bytes(volume, peer, *unmap),

@@ -47,15 +47,16 @@ impl Resource {
             && self.volumes[volume].conflicts.holders(hole, Kind::LocalWrite).is_empty()
     }
 
-    /// The ranges that are out of sync with the first peer, from the block that contains `start`. `None` without a
+    /// The ranges that are out of sync with the peer (of several, the worst), from the block that contains `start`. `None` without a
     /// disk, because the bitmap is on the disk.
     pub fn out_of_sync_from(&self, volume: usize, start: Sector) -> Option<impl Iterator<Item = SectorRange>> {
         let volume = VolumeIndex(volume);
         let state = &self.volumes[volume];
         let disk = state.disk.as_ref().filter(|_| state.has_disk())?;
-        let slot = disk.slot(self.peers.sole_peer().map_or(0, |peer| peer.settings.node_id.index()));
+        let slot = disk.try_slot(self.worst_peer(volume).map_or(0, |peer| self.peers[peer].settings.node_id.index()));
         let mut end = start.block();
         Some(std::iter::from_fn(move || {
+            let slot = slot?;
             let first = disk.bitmap.next_set(slot, end)?;
             end = disk.bitmap.next_clear(slot, first).unwrap_or(BlockIndex(disk.bitmap.blocks()));
             Some(SectorRange { start: first.sector(), sectors: end.sector().0 - first.sector().0 })

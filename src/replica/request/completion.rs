@@ -70,9 +70,16 @@ impl Resource {
         self.try_complete(write);
     }
 
-    pub(super) fn try_complete(&mut self, write: WriteKey) {
+    pub(in crate::replica) fn try_complete(&mut self, write: WriteKey) {
         let state = &self.requests.writes[write];
         if state.stage != Stage::Active || matches!(state.local, Local::Waiting | Local::Running) {
+            return;
+        }
+        if self.is_multi_copy() {
+            // The reply gate holds the reply if a required copy lacks the write.
+            if !state.net.contains(&Net::Sent) {
+                self.complete_write(write);
+            }
             return;
         }
         if let Some(peer) = self.peers.indices().find(|peer| !self.is_complete_on_peer(write, *peer)) {
@@ -124,6 +131,9 @@ impl Resource {
     /// be durable yet.
     fn is_on_current_replica(&self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
+        if self.is_multi_copy() {
+            return self.is_on_source(state.local);
+        }
         let on_peer = |peer: PeerIndex| state.net[peer] == Net::Written && self.is_peer_up_to_date(state.volume, peer);
         self.is_on_current_disk(write) || (!state.lacked_replica && self.peers.indices().any(on_peer))
     }
@@ -144,12 +154,12 @@ impl Resource {
         }
         let state = &mut self.requests.writes[write];
         let held = state.held.take().expect("a running write holds its interval");
-        let (epochs, pages) = (state.epoch, state.content.bytes().div_ceil(BLOCK_BYTES).max(1));
+        let pages = state.content.bytes().div_ceil(BLOCK_BYTES).max(1);
         self.volumes[volume].requests.writes_running -= 1;
         self.release_range_lock(volume, held);
         self.drop_conflicting_writes(write);
-        for (peer, epoch) in self.peers.indices().zip(epochs) {
-            let Some(epoch) = epoch else { continue };
+        for peer in self.peers.indices() {
+            let Some(epoch) = self.requests.writes[write].epoch[peer] else { continue };
             self.peers[peer].log.on_completed(epoch, pages);
             if epoch == self.peers[peer].log.open() && !Mutant::ConcurrentPeerWritesToOneBlock.active() {
                 self.close_epoch_after_write(write, peer);

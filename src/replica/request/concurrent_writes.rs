@@ -260,7 +260,7 @@ impl Resource {
 
     /// Lets a blocked peer write pass overlapping local writes that are not yet submitted or must be retried.
     pub(in crate::replica) fn overtake_local_writes(&mut self, write: PeerWriteKey) {
-        let WriteHeader { volume, peer, range, for_diskless: needs_log } = self.receiver.write(write).header();
+        let WriteHeader { volume, peer, range, for_diskless: needs_log, .. } = self.receiver.write(write).header();
         let own = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite);
         let own: Vec<WriteKey> =
             own.into_iter().filter_map(|it| if let Owner::Write(own) = it { Some(own) } else { None }).collect();

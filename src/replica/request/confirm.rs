@@ -23,7 +23,7 @@ impl Resource {
             && !settings.barrier_delay.is_zero()
             && self.has_feature(peer, Features::WORDS)
             && state.net[peer] == Net::Written
-            && self.is_on_current_disk(write)
+            && (self.is_on_current_disk(write) || self.is_multi_copy())
             && self.is_peer_current(state.volume, peer);
         let due = self.out.now + settings.barrier_delay;
         if !may_wait {
@@ -71,7 +71,7 @@ impl Resource {
 
     /// Detaches a write from its epoch, which was confirmed or abandoned, or no longer contains it. Returns the epoch's
     /// number.
-    pub(super) fn remove_from_epoch(&mut self, write: WriteKey, peer: PeerIndex) -> Option<u64> {
+    pub(in crate::replica) fn remove_from_epoch(&mut self, write: WriteKey, peer: PeerIndex) -> Option<u64> {
         let state = &mut self.requests.writes[write];
         let (volume, sectors) = (state.volume, state.range.sectors);
         let epoch = state.epoch[peer].take()?;
@@ -83,8 +83,8 @@ impl Resource {
     /// Frees a completed write and unpins its extents, once every peer has confirmed it or been given up on.
     pub(super) fn retire(&mut self, write: WriteKey) {
         let Some(state) = self.requests.writes.get(write) else { return };
-        let busy = !state.is_completed() || state.local == Local::Running || state.epoch.iter().any(Option::is_some);
-        if busy {
+        // Multi-copy writes are retired in the order of their submission (`multi_copy::writes`).
+        if !state.may_retire(self.peers.len()) || self.is_multi_copy() {
             return;
         }
         let state = self.requests.writes.remove(write);

@@ -14,8 +14,8 @@ use crate::replica::action::{Area, DiskOperation, RequestError};
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
 use crate::replica::event::{Request, RequestKind};
-use crate::replica::index::{FlushKey, PeerIndex, VolumeIndex};
-use crate::replica::settings::PEERS_MAX;
+use crate::replica::index::{FlushKey, PEER_SLOTS, PeerIndex, VolumeIndex};
+
 use crate::wire::packet::ReplicationProtocol;
 
 /// A client flush in progress.
@@ -29,7 +29,7 @@ pub(in crate::replica) struct Flush {
     /// True if the flush must fail because a write that it covers is on no disk.
     fails: bool,
     /// Per peer: the flush covers all epochs before this number.
-    epochs: [u64; PEERS_MAX],
+    epochs: [u64; PEER_SLOTS],
     frozen: bool,
     /// True if the flush was frozen because no up-to-date replica was reachable.
     lacked_replica: bool,
@@ -50,7 +50,7 @@ impl Flush {
 
 impl Resource {
     pub(super) fn begin_flush(&mut self, id: RequestId, volume: VolumeIndex) {
-        let mut epochs = [0; PEERS_MAX];
+        let mut epochs = [0; PEER_SLOTS];
         for (peer, epoch) in self.peers.indices().zip(epochs.iter_mut()) {
             let skips = Mutant::FlushSkipsClosedEpochs.active() && self.peers[peer].log.open_writes() == 0;
             self.close_epoch(peer);
@@ -117,6 +117,9 @@ impl Resource {
             return;
         }
         let (local, fails, lacked_replica) = (state.local, state.fails, state.lacked_replica);
+        if self.is_multi_copy() {
+            return self.try_complete_multi_copy_flush(volume, flush);
+        }
         let is_on_local_disk = local == Local::Done && self.volumes[volume].disk_state == DiskState::UpToDate;
         let awaits = |peer: PeerIndex| {
             // `protocol` may have changed since unordered writes were sent, and no barrier orders those.
@@ -155,5 +158,18 @@ impl Resource {
         }
         let result = if saved && !fails { Ok(Vec::new()) } else { Err(RequestError::Disk) };
         self.reply(state.id, result);
+    }
+
+    /// Completes a flush whose local part has ended, once every awaited copy has confirmed its epochs or is lost.
+    fn try_complete_multi_copy_flush(&mut self, volume: VolumeIndex, flush: FlushKey) {
+        let epochs = self.volumes[volume].requests.flushes[flush].epochs;
+        let awaits = |peer: PeerIndex| {
+            let log = &self.peers[peer].log;
+            log.confirmed_before() < epochs[peer] && (self.is_awaited(peer) || log.has_unordered_writes())
+        };
+        if !self.peers.indices().any(awaits) {
+            let Flush { id, local, fails, .. } = self.volumes[volume].requests.flushes.remove(flush);
+            self.reply(id, if self.is_on_source(local) && !fails { Ok(Vec::new()) } else { Err(RequestError::Disk) });
+        }
     }
 }

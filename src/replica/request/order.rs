@@ -2,8 +2,9 @@
 //!
 //! `conflicts` holds the locks. `concurrent_writes` orders the writes of two Primaries.
 
-use super::conflicts::Kind;
-use super::write::{Content, Stage, Write};
+use super::conflicts::{Held, Kind};
+use super::write::{Content, Stage, Write, WriteRequest};
+use crate::model::ids::RequestId;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::index::{VolumeIndex, WriteKey, WriteRequestKey};
@@ -27,6 +28,24 @@ impl Resource {
         } else {
             self.volumes[volume].conflicts.note_wait(held, self.out.now);
         }
+    }
+
+    /// Starts the FUA write of a multi-copy repair under the lock that it took before it read the data. It ends in
+    /// `on_repair_written`.
+    pub(in crate::replica) fn begin_repair_write(
+        &mut self,
+        id: u64,
+        volume: VolumeIndex,
+        range: SectorRange,
+        content: Content,
+        held: Held,
+    ) {
+        let request = WriteRequest { id: RequestId(id), pieces: 1, error: None, is_repair: true };
+        let mut state = Write::new(self.requests.write_requests.insert(request), volume, range, content, true);
+        state.held = Some(held);
+        let write = self.requests.writes.insert(state);
+        self.volumes[volume].conflicts.set_owner(held, Owner::Write(write));
+        self.on_write_locked(write);
     }
 
     pub(super) fn has_range_lock(&self, write: WriteKey) -> bool {

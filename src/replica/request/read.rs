@@ -154,6 +154,9 @@ impl Resource {
     }
 
     fn up_to_date_peer(&self, volume: VolumeIndex) -> Option<PeerIndex> {
+        if self.is_multi_copy() {
+            return self.source_peer();
+        }
         self.peers.indices().find(|peer| {
             let view = self.view(volume, *peer);
             view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate
@@ -285,7 +288,7 @@ impl Resource {
                 // Do not mark on a resync source: the target has no better data, and a bit that it does not know of
                 // would suppress the announcement of later writes.
                 let is_source = |view: View| view.conn > ConnectionState::Connected && view.pdsk < DiskState::UpToDate;
-                if !self.peers.indices().any(|peer| is_source(self.view(volume, peer))) {
+                if !self.is_multi_copy() && !self.peers.indices().any(|peer| is_source(self.view(volume, peer))) {
                     self.mark_out_of_sync(volume, range);
                 }
                 self.on_data_error(volume, &error, Attempt::Read);

@@ -72,6 +72,9 @@ impl Resource {
         request.error = request.error.or(failure);
         if request.pieces == 0 {
             let request = self.requests.write_requests.remove(parent);
+            if request.is_repair {
+                return self.on_repair_written(request.id.0, request.error.is_none());
+            }
             self.reply(request.id, request.error.map_or(Ok(Vec::new()), Err));
         }
     }
@@ -79,6 +82,9 @@ impl Resource {
     /// Replies to an application. A successful reply is held while the lease is expired, and becomes an error after the
     /// tenure.
     pub(in crate::replica) fn reply(&mut self, id: RequestId, result: Result<Vec<Bytes>, RequestError>) {
+        if matches!(result, Err(RequestError::Disk | RequestError::NoData)) && self.awaits_end_of_tenure() {
+            return self.lease.hold_until_tenure_ends(id);
+        }
         self.lease.reply(&mut self.out, self.role, id, result);
     }
 }

@@ -38,7 +38,13 @@ impl Resource {
     }
 
     /// Sends a write in the open epoch. `order` is `DataFlags::UNORDERED` or `DataFlags::NONE`.
-    pub(super) fn send_write(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex, order: DataFlags) {
+    pub(in crate::replica) fn send_write(
+        &mut self,
+        write: WriteKey,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        order: DataFlags,
+    ) {
         if self.peers[peer].log.open_writes() >= self.epoch_writes_max(peer) {
             self.close_epoch(peer);
         }
@@ -98,6 +104,9 @@ impl Resource {
         if fua {
             flags = flags.with(DataFlags::FUA);
         }
+        if self.is_multi_copy() {
+            return if self.is_awaited(peer) { flags.with(DataFlags::SEND_WRITE_ACK) } else { flags };
+        }
         let syncing = self.view(volume, peer).conn.is_syncing();
         let ack = match self.peers[peer].settings.protocol {
             ReplicationProtocol::C => Some(DataFlags::SEND_WRITE_ACK),
@@ -119,7 +128,7 @@ impl Resource {
 
     /// For protocol A, records the stream offset at which the write counts as accepted by the socket.
     fn track_until_sent(&mut self, write: WriteKey, peer: PeerIndex) {
-        if self.peers[peer].settings.protocol != ReplicationProtocol::A {
+        if self.peers[peer].settings.protocol != ReplicationProtocol::A || self.is_multi_copy() {
             return;
         }
         if let Some(link) = self.peers[peer].link_mut() {

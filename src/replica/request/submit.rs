@@ -21,6 +21,9 @@ impl Resource {
             // A peer write passed it while it waited for the log.
             return self.unpin(write);
         }
+        if self.is_multi_copy() {
+            return self.submit_to_copies(write);
+        }
         if self.must_postpone_writes(volume) {
             self.volumes[volume].requests.postponed.push(write);
             return;
@@ -63,7 +66,7 @@ impl Resource {
         }
     }
 
-    fn submit_to_disk(&mut self, write: WriteKey, volume: VolumeIndex, range: SectorRange) {
+    pub(in crate::replica) fn submit_to_disk(&mut self, write: WriteKey, volume: VolumeIndex, range: SectorRange) {
         let fua = self.requests.writes[write].fua;
         let offset = range.start.byte();
         let operation = match &self.requests.writes[write].content {

@@ -85,7 +85,7 @@ impl TransferLog {
     }
 
     /// The pages that the completed writes of all epochs hold.
-    pub(super) fn pages(&self) -> u64 {
+    pub(in crate::replica) fn pages(&self) -> u64 {
         self.pages
     }
 
@@ -95,7 +95,7 @@ impl TransferLog {
     }
 
     /// True if a barrier has been sent and is not acknowledged yet.
-    pub(super) fn awaits_confirmation(&self) -> bool {
+    pub(in crate::replica) fn awaits_confirmation(&self) -> bool {
         self.epochs.len() > 1
     }
 

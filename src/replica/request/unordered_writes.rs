@@ -50,9 +50,9 @@ impl Resource {
 
     /// True if the volume's next new write is sent as unordered. A write that only the peer gets is not: it is
     /// retransmitted until it is confirmed, so the peer must confirm it before it acknowledges a later one.
-    pub(super) fn may_send_unordered(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn may_send_unordered(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.allows_unordered_writes(peer)
-            && self.volumes[volume].disk_state == DiskState::UpToDate
+            && (self.volumes[volume].disk_state == DiskState::UpToDate || self.is_multi_copy())
             && self.peers[peer].log.pages() < FULL_EPOCHS_MAX * self.epoch_pages_max(peer)
     }
 

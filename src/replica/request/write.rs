@@ -6,8 +6,7 @@ use super::conflicts::Held;
 use crate::model::ids::RequestId;
 use crate::model::units::SectorRange;
 use crate::replica::action::RequestError;
-use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteRequestKey};
-use crate::replica::settings::PEERS_MAX;
+use crate::replica::index::{PEER_SLOTS, PeerIndex, PeerWriteKey, VolumeIndex, WriteRequestKey};
 
 /// An application write request in progress, which counts its outstanding pieces.
 #[derive(Debug)]
@@ -15,6 +14,8 @@ pub(in crate::replica) struct WriteRequest {
     pub(in crate::replica) id: RequestId,
     pub(super) pieces: usize,
     pub(in crate::replica) error: Option<RequestError>,
+    /// True if a multi-copy repair has issued the write. `id` is then the repair's, and no client gets a reply.
+    pub(super) is_repair: bool,
 }
 
 /// The payload of a write: data or zeroes.
@@ -85,9 +86,9 @@ pub(in crate::replica) struct Write {
     pub(in crate::replica) fua: bool,
     pub(in crate::replica) held: Option<Held>,
     pub(in crate::replica) local: Local,
-    pub(in crate::replica) net: [Net; PEERS_MAX],
+    pub(in crate::replica) net: [Net; PEER_SLOTS],
     /// Per peer: the epoch in which the write was sent, until that is confirmed.
-    pub(in crate::replica) epoch: [Option<u64>; PEERS_MAX],
+    pub(in crate::replica) epoch: [Option<u64>; PEER_SLOTS],
     /// The incarnation of the disk in whose activity log the write is pinned.
     pub(in crate::replica) pin: Option<u64>,
     /// True while the write waits for its activity log extents.
@@ -120,8 +121,8 @@ impl Write {
             fua,
             held: None,
             local: Local::Waiting,
-            net: [Net::NotSent; PEERS_MAX],
-            epoch: [None; PEERS_MAX],
+            net: [Net::NotSent; PEER_SLOTS],
+            epoch: [None; PEER_SLOTS],
             pin: None,
             waiting_for_log: false,
             stage: Stage::Active,
@@ -134,6 +135,11 @@ impl Write {
 
     pub(in crate::replica) fn is_completed(&self) -> bool {
         self.stage == Stage::Completed
+    }
+
+    /// True if the write is completed, and neither the local disk nor any of so many peers still works on it.
+    pub(in crate::replica) fn may_retire(&self, peers: usize) -> bool {
+        self.is_completed() && self.local != Local::Running && self.epoch.iter().take(peers).all(Option::is_none)
     }
 
     pub(super) fn freeze(&mut self) {

@@ -22,7 +22,7 @@ use crate::wire::bitmap_transfer::{BitSink, BitmapReceiver, BitmapSender, WordSo
 use crate::wire::packet::Packet;
 
 /// The most bytes queued on the socket before sending of bitmap packets pauses.
-const QUEUED_BYTES_MAX: u64 = 1 << 20;
+pub(in crate::replica) const QUEUED_BYTES_MAX: u64 = 1 << 20;
 
 /// A bitmap exchange in progress.
 #[derive(Debug)]
@@ -35,9 +35,9 @@ pub(super) struct Exchange {
 }
 
 /// A bitmap slot as the source of an outgoing bitmap.
-struct Slot<'a> {
-    bitmap: &'a Bitmap,
-    slot: usize,
+pub(in crate::replica) struct Slot<'a> {
+    pub(in crate::replica) bitmap: &'a Bitmap,
+    pub(in crate::replica) slot: usize,
 }
 
 impl BitSource for Slot<'_> {
@@ -61,9 +61,9 @@ impl WordSource for Slot<'_> {
 }
 
 /// A bitmap slot into which received bits are merged.
-struct Merge<'a> {
-    bitmap: &'a mut Bitmap,
-    slot: usize,
+pub(in crate::replica) struct Merge<'a> {
+    pub(in crate::replica) bitmap: &'a mut Bitmap,
+    pub(in crate::replica) slot: usize,
 }
 
 impl BitSink for Merge<'_> {

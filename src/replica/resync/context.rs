@@ -1,6 +1,8 @@
 //! What a resync borrows from the resource for one call, and what it asks the resource to do afterwards.
 
+use super::SourceReadKey;
 use crate::model::generation_id::GenerationId;
+use crate::model::ids::NodeId;
 use crate::model::units::SectorRange;
 use crate::replica::connection::digests::Digests;
 use crate::replica::connection::sender::Sender;
@@ -58,12 +60,19 @@ pub(in crate::replica) struct Facts {
     pub(in crate::replica) has_crashed_primary: bool,
     /// True if this node has asked the peer to agree to a detach of the volume.
     pub(in crate::replica) is_detaching: bool,
+    /// The node whose bitmap slot the resync uses: the peer, or the source copy of a diskless Primary.
+    pub(in crate::replica) slot_node: NodeId,
+    pub(in crate::replica) is_multi_copy: bool,
+    /// True if the target is a required copy. Replies wait for it, so the resync does not yield to applications.
+    pub(in crate::replica) is_catch_up: bool,
+    /// True if this node is a diskless Primary, which reads resync data from its source copy.
+    pub(in crate::replica) reads_remotely: bool,
 }
 
 impl Context<'_> {
     /// The number of blocks out of sync with the peer.
     pub(super) fn bits_left(&self) -> u64 {
-        self.disk.bits_left(self.peer_settings.node_id)
+        self.disk.bits_left(self.facts.slot_node)
     }
 
     pub(super) fn has_disk(&mut self) -> bool {
@@ -117,6 +126,8 @@ pub(in crate::replica) enum Outcome {
     Acknowledged,
     /// End the resync on the source. It is clean if the target has every block.
     SourceFinished { is_clean: bool },
+    /// Read this range from the source copy, and pass the result to `Syncer::on_read`.
+    ReadRemotely(SourceReadKey, SectorRange),
     /// End the resync on the target.
     TargetFinished,
     /// Apply the I/O error policy.

@@ -17,7 +17,7 @@
 //!
 //! Not here: the changes of generations and states at the start and the end (`replica::state::resync`).
 
-mod bitmap_exchange;
+pub(super) mod bitmap_exchange;
 pub(super) mod context;
 mod handler;
 mod pending_acks;
@@ -72,7 +72,7 @@ impl<'a> Syncer<'a> {
 
     /// Clears the bits of an in-sync range, and records the progress.
     fn clear_bits(&mut self, context: &mut Context<'_>, range: SectorRange) {
-        if let Some(left) = context.disk.clear_bits(context.peer_settings.node_id, range) {
+        if let Some(left) = context.disk.clear_bits(context.facts.slot_node, range) {
             self.state.note_progress(context.out.now, left);
         }
     }

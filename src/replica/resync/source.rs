@@ -92,6 +92,12 @@ impl Syncer<'_> {
         Some(SourceStart { uuid, is_finished: total == 0 && context.facts.version < VERSION_OF_FINAL_STATE })
     }
 
+    /// Starts the resync of a multi-copy session, which has no UUID.
+    pub(in crate::replica) fn start_session_source(&mut self, context: &mut Context<'_>) {
+        let number = self.shared.next_number();
+        self.state.running = Some(Resync::new(number, context.out.now, context.bits_left(), Side::Source));
+    }
+
     /// Handles the target's report that it has finished, successfully or not. Unless that ends the resync, the report is
     /// saved until a ping is acknowledged.
     pub(in crate::replica) fn on_final_state(

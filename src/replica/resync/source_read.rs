@@ -1,7 +1,8 @@
 //! Serves the target's requests on the source: lock, read, reply, and wait for the acknowledgement.
 //!
 //! A range stays locked from before it is read until the target confirms it, so that no application write can fall
-//! between the read and the target's write.
+//! between the read and the target's write. Under multi-copy rules it is unlocked when the data is queued, so that
+//! a slow link delays no write: every later write follows the data on the same stream.
 
 use bytes::Bytes;
 
@@ -118,7 +119,7 @@ impl Syncer<'_> {
         // A request proves that the target has durably adopted the resync UUID as its current generation.
         context.handshake.equal_start_unconfirmed = false;
         context.handshake.target_may_be_done = false;
-        if context.disk.state != DiskState::UpToDate {
+        if context.disk.state != DiskState::UpToDate && !context.facts.reads_remotely {
             context.send_ack(Packet::NegResyncDataReply, range, block_id);
             return Outcome::Continue;
         }
@@ -149,6 +150,9 @@ impl Syncer<'_> {
         }
         let read = &mut self.shared.source_reads[key];
         read.stage = Stage::Reading;
+        if context.facts.reads_remotely {
+            return Outcome::ReadRemotely(key, read.range);
+        }
         if !context.has_disk() {
             let error = DiskError { operation: "read", offset: 0, bytes: 0, reason: "the disk is gone".into() };
             return self.on_read(context, key, Err(error));
@@ -213,6 +217,9 @@ impl Syncer<'_> {
             context.send(&packed.map_or(Packet::ResyncDataReply(reply), Packet::PackedResyncDataReply));
         }
         self.shared.source_reads[key].stage = Stage::Sent(context.out.now);
+        if let Some(held) = self.shared.source_reads[key].held.take_if(|_| context.facts.is_multi_copy) {
+            context.locks.release(held);
+        }
         if Mutant::ClearBitBeforeAck.active() {
             self.clear_bits(context, range);
         }

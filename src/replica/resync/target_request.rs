@@ -88,6 +88,7 @@ impl Context<'_> {
     /// True if resync requests carry checksums, so that the source skips equal blocks.
     fn compares_checksums(&self) -> bool {
         self.digests.csums.is_some()
+            && !self.facts.is_multi_copy
             && self.facts.version >= VERSION_OF_CHECKSUMS
             && (self.facts.has_crashed_primary || !self.peer_settings.csums_after_crash_only)
     }
@@ -110,7 +111,7 @@ impl Context<'_> {
     /// The next range to request, and whether the request is thin. A granule is requested whole and alone.
     fn next_request(&self, from: u64, most: u64) -> Option<(SectorRange, bool)> {
         let disk = self.disk.attached.as_ref()?;
-        let next = |most| next_range(disk, self.peer_settings.node_id, self.disk.sectors, from, most);
+        let next = |most| next_range(disk, self.facts.slot_node, self.disk.sectors, from, most);
         let Some(granule) = self.granule() else {
             // The first range travels as data in any case. Otherwise the first sync of an empty volume would succeed over
             // a link that drops large packets, and the fault would show only when applications write.
@@ -133,7 +134,8 @@ impl Syncer<'_> {
             return;
         }
         let (left, settings) = (context.bits_left(), &context.disk.settings.resync);
-        let must_yield = self.state.must_yield_to_applications(settings, context.counters, now, left);
+        let must_yield =
+            !context.facts.is_catch_up && self.state.must_yield_to_applications(settings, context.counters, now, left);
         let is_running = context.facts.view.conn == ConnectionState::SyncTarget;
         let target = self.state.target_mut().expect("only a target has ticks");
         target.tick_at = is_running.then_some(now + TICK);

@@ -79,6 +79,11 @@ impl ResyncState {
         (reads + writes + written) as u64
     }
 
+    /// True while resync data may still reach the disk, also that of an aborted resync.
+    pub(in crate::replica) fn may_write(&self, volume: VolumeIndex) -> bool {
+        self.target_writes.iter().any(|(_, write)| write.volume == volume)
+    }
+
     pub(super) fn has_target_writes(&self, volume: VolumeIndex) -> bool {
         self.target_writes.iter().any(|(_, write)| write.volume == volume && !write.abandoned)
     }
@@ -181,7 +186,7 @@ impl Syncer<'_> {
             return;
         }
         target.flushing = std::mem::take(&mut target.written);
-        let operation = match Mutant::ClearBitsBeforeResyncFlush.active() {
+        let operation = match Mutant::ClearBitsBeforeResyncFlush.active() || Mutant::ConfirmResyncBeforeFlush.active() {
             true => DiskOperation::Read { area: Area::Data, offset: 0, bytes: 4096 },
             false => DiskOperation::Flush { area: Area::Data },
         };

@@ -36,6 +36,9 @@ impl Resource {
         let Some(command) = self.volumes[volume].backing.take_attach() else { return };
         // Refuse writes for the previous disk first: the peer must mark them out of sync before the disks are compared.
         let has_peer_writes = self.receiver.has_writes_on(volume);
+        if self.is_multi_copy() && !has_peer_writes {
+            return self.finish_copy_attach(command, volume);
+        }
         if self.peers.indices().any(|peer| self.is_in_handshake(peer))
             || self.must_delay_comparison()
             || has_peer_writes

@@ -86,9 +86,11 @@ impl Resource {
 
     /// True while the handshake compares the nodes' states. No request may change the role or a disk meanwhile.
     pub(in crate::replica) fn is_in_handshake(&self, peer: PeerIndex) -> bool {
-        self.volumes.indices().any(|volume| {
-            self.view(volume, peer).conn == ConnectionState::WfReportParams && !self.is_unknown_to_peer(volume, peer)
-        })
+        !self.is_multi_copy()
+            && self.volumes.indices().any(|volume| {
+                self.view(volume, peer).conn == ConnectionState::WfReportParams
+                    && !self.is_unknown_to_peer(volume, peer)
+            })
     }
 }
 
@@ -177,7 +179,7 @@ impl Resource {
         self.close_link(peer, state, how);
     }
 
-    fn close_link(&mut self, peer: PeerIndex, state: ConnectionState, how: Closing) {
+    pub(in crate::replica) fn close_link(&mut self, peer: PeerIndex, state: ConnectionState, how: Closing) {
         self.stop_listening(peer);
         if self.peers[peer].link().is_some_and(|link| link.is_up()) {
             let is_dual_primary = self.may_write_concurrently(peer);
@@ -202,6 +204,9 @@ impl Resource {
     /// the peer's incarnation, if it was in sync.
     fn on_link_ended(&mut self, peer: PeerIndex, was_connected: bool, incarnation: Option<Incarnation>) {
         self.peers[peer].role = Role::Unknown;
+        if self.is_multi_copy() {
+            return self.on_copy_link_ended(peer);
+        }
         for volume in self.volumes.indices() {
             self.end_negotiation(volume);
         }

@@ -106,6 +106,9 @@ impl Resource {
     fn apply_error_policy(&mut self, volume: VolumeIndex, error: &DiskError, attempt: Attempt) {
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Error, format!("volume {number}: local {error}"));
+        if self.is_multi_copy() {
+            return self.apply_multi_copy_error_policy(volume, attempt);
+        }
         let is_resync_source = self.peers.indices().any(|peer| {
             use ConnectionState as C;
             let conn = self.view(volume, peer).conn;

@@ -58,6 +58,10 @@ impl Resource {
         new: View,
         origin: Origin,
     ) -> Result<(), StateRefusal> {
+        if self.is_multi_copy() {
+            self.assign_view(volume, peer, new);
+            return Ok(());
+        }
         let old = self.view(volume, peer);
         let new = transition(old, new, self.rules(volume), origin)?;
         if new != old {
@@ -121,7 +125,7 @@ impl Resource {
         }
     }
 
-    fn log_change(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
+    pub(in crate::replica) fn log_change(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
         let states = [
             ("role", old.role.name(), new.role.name()),
             ("peer role", old.peer.name(), new.peer.name()),
@@ -258,6 +262,9 @@ impl Resource {
 
     /// Sends the current state as P_STATE.
     pub(in crate::replica) fn send_state(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        if self.is_multi_copy() {
+            return;
+        }
         self.send_last_disk(volume, peer);
         let word = self.view(volume, peer).word();
         self.send(peer, Stream::Data, volume, &Packet::State(word));
@@ -265,6 +272,9 @@ impl Resource {
 
     /// Sets the local disk state, for every peer, or directly if there is none.
     pub(in crate::replica) fn set_disk_state(&mut self, volume: VolumeIndex, disk: DiskState) {
+        if self.is_multi_copy() {
+            return self.assign_disk_state(volume, disk);
+        }
         if self.peers.is_empty() {
             self.volumes[volume].disk_state = disk;
             return;
@@ -282,6 +292,9 @@ impl Resource {
 
     /// Like `set_connection`. `outdates_peer_disk` also outdates the peer's disks, as agreed when it disconnected.
     pub(super) fn set_connection_with(&mut self, peer: PeerIndex, conn: ConnectionState, outdates_peer_disk: bool) {
+        if self.is_multi_copy() {
+            return self.assign_connection(peer, conn);
+        }
         let old: Vec<View> = self.volumes.indices().map(|volume| self.view(volume, peer)).collect();
         self.peers[peer].conn = conn.min(ConnectionState::WfReportParams);
         for (volume, old) in self.volumes.indices().zip(old) {

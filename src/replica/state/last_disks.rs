@@ -92,7 +92,7 @@ impl Resource {
     }
 
     pub(super) fn tracks_last_disks(&self) -> bool {
-        !self.lease.gate().is_managed() && !self.peers.is_empty() && !Mutant::IgnoreDetachedDisk.active()
+        !self.lease.gate().is_managed() && self.sole_peer().is_some() && !Mutant::IgnoreDetachedDisk.active()
     }
 
     fn own_identifiers(&self, volume: VolumeIndex) -> Option<Tuple> {
@@ -198,6 +198,9 @@ impl Resource {
 impl Resource {
     /// Whether the peer's disk was last seen with data that this node's disk lacks.
     pub(super) fn is_known_stale(&self, volume: VolumeIndex) -> bool {
+        if self.is_multi_copy() {
+            return false;
+        }
         let Some((own, peer)) = self.own_identifiers(volume).zip(self.volumes[volume].generations.last_disks.peer)
         else {
             return false;

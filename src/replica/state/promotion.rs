@@ -567,8 +567,10 @@ impl Resource {
         let Some(id) = self.commands.demotion else { return };
         // The clients left without a flush that would have waited for these writes.
         self.volumes.indices().for_each(|volume| self.fail_retransmissions(volume));
+        let awaits_copies = self.is_multi_copy() && self.prepare_multi_copy_demotion();
         // The role must not change during a handshake.
-        let busy = self.peers.indices().any(|peer| self.is_in_handshake(peer))
+        let busy = awaits_copies
+            || self.peers.indices().any(|peer| self.is_in_handshake(peer))
             || self.lease.awaits_manager()
             || self.volumes.indices().any(|volume| !self.has_no_requests_in_flight(volume))
             || self.peers.iter().any(|peer| peer.log.len() > 0)
@@ -606,6 +608,9 @@ impl Resource {
         }
         self.role = Role::Secondary;
         self.end_tenure();
+        if self.is_multi_copy() {
+            self.end_period();
+        }
         self.outdate_stale_disks();
         self.connection.end_rejoin();
         self.volumes.iter_mut().for_each(|volume| volume.requests.is_missing_writes = false);

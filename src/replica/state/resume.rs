@@ -213,7 +213,9 @@ impl Resource {
                 && !volume.generations.disk_missed_writes
                 && volume.requests.to_retransmit.is_empty()
         });
+        // The proof rests on the generations and the handshake of two copies.
         (is_on_disks || Mutant::ResumeWithoutEveryWrite.active())
+            && !self.is_multi_copy()
             && self.peers.iter().all(|peer| peer.role != Role::Primary)
     }
 
@@ -301,6 +303,9 @@ impl Resource {
 
     /// Checks the record against the settings and the cluster's grants (conditions 2 and 6), and follows a grant in its tenure.
     fn check_record(&mut self) -> Result<(), ResumeRefusal> {
+        if self.is_multi_copy() {
+            return Err(ResumeRefusal::Incomplete);
+        }
         let (gate, epochs, held) = (*self.lease.gate(), self.lease.grant_epochs(), self.held_grant());
         let ResumeState { record: Some(record), has_changed, .. } = &mut self.commands.resume else { return Ok(()) };
         if !record.is_complete {

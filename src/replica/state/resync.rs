@@ -56,7 +56,7 @@ impl Resource {
     }
 
     /// Aborts the resync after the connection or a disk is lost. The remaining bits stay set.
-    pub(super) fn abort_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn abort_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.peers[peer].volumes[volume].resync.cancel_start();
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.writer.forget_resync(peer);

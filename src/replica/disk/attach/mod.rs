@@ -28,6 +28,7 @@ use super::io::Pending;
 use super::metadata_move::{self, Place};
 use super::metadata_writer::{MetadataWriter, Then, WRITE_BACK_INTERVAL};
 use super::node_ids;
+use super::slots::SlotMap;
 use super::state::Backing;
 use crate::activity_log::ActivityLog;
 use crate::bitmap::Bitmap;
@@ -182,7 +183,7 @@ impl Backing {
         let (mut superblock, layout) =
             UnverifiedSuperblock::decode(block)?.judge(cx.disk.settings.placement, device_bytes)?;
         self.swap_node_ids(cx, &mut superblock);
-        let peers: Vec<_> = cx.resource.peers.iter().map(|peer| peer.node_id).collect();
+        let peers = node_ids::slot_owners(cx);
         superblock.check_granularity()?;
         superblock.check_node(cx.resource.node_id, &peers)?;
         Ok((superblock, layout))
@@ -198,7 +199,7 @@ impl Backing {
         bytes: &[u8],
     ) -> Result<Replay, Refusal> {
         let sectors = size::initial_sectors(cx, &superblock, capacity(&layout, &facts))?;
-        node_ids::assign(cx.resource, &mut superblock);
+        node_ids::assign(cx, &mut superblock);
         superblock.effective_size_sectors = sectors;
         let ring: Vec<&[u8]> = (0..layout.striping.ring_blocks())
             .map(|number| {
@@ -216,6 +217,7 @@ impl Backing {
             || (superblock.format == Format::V08 && superblock.flags.contains(DeviceFlags::PRIMARY_IND));
         let disk = cx.disk.attached.insert(Disk {
             bitmap: Bitmap::new(blocks, layout.max_peers as usize),
+            slot_map: cx.facts.is_multi_copy.then(|| SlotMap::of(&superblock)),
             log: ActivityLog::new(slots as u16, 0),
             writer: MetadataWriter::default(),
             crashed_primary: crashed && !Mutant::IgnoreCrashedPrimary.active(),

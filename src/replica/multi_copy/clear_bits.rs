@@ -1,0 +1,141 @@
+//! Clears the bits that the copies keep for each other.
+//!
+//! A copy marks a block for all other copies before it changes it. Only the Primary knows when two copies are equal again:
+//! where it has no bit for either. It then sends `ClearBits` to each about the other.
+//!
+//! Invariants: `ClearBits` to X about Y is sent only when every write that X has not received is retired, since a pending
+//! write may still be marked for Y. Y is compared, or a committed slot merge makes Y mark its differences for X itself.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::primary::Stage;
+use super::role::Source;
+use crate::bitmap::Bitmap;
+use crate::model::ids::NodeId;
+use crate::model::mutants::Mutant;
+use crate::model::units::BlockIndex;
+use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::node_set::NodeSet;
+use crate::wire::copy_message::{CLEAR_RANGES_MAX, CopyMessage};
+
+/// How often bits are cleared during a resync, so that a failover in the middle of it does not repeat what is done.
+const CLEAR_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The most runs that are cleared at once, which take 1 MiB. The rest follows when both copies are synchronized.
+const CLEAR_RUNS_MAX: usize = 16 * CLEAR_RANGES_MAX;
+
+impl Resource {
+    pub(super) fn may_clear_uncompared(&self) -> bool {
+        self.copies.view.as_ref().is_some_and(|view| view.may_clear_uncompared)
+    }
+
+    fn has_local_source(&self) -> bool {
+        self.copies.period.as_ref().is_some_and(|period| period.source == Source::Local)
+    }
+
+    /// True if a copy has all its bits set for an absent one, and only a slot merge allows clearing them.
+    pub(super) fn needs_slot_merge(&self) -> bool {
+        let mut comparisons = self.copies.volumes.iter().map(|volume| &volume.comparisons);
+        self.has_local_source()
+            && comparisons.any(|it| it.has_filled_copy && !(self.copies.members.others - it.compared).is_empty())
+    }
+
+    /// Makes a `ClearBits` about these copies due in every session of the volume.
+    pub(super) fn schedule_clear_bits(&mut self, volume: VolumeIndex, about: NodeSet) {
+        for session in self.copies.peers.iter_mut().filter_map(|peer| peer.volumes[volume].session.as_mut()) {
+            session.clear_due = session.clear_due | about;
+        }
+        self.note_copy_change();
+    }
+
+    pub(super) fn settle_clear_bits(&mut self, volume: VolumeIndex) {
+        self.schedule_clear_bits_during_resync(volume);
+        for peer in self.peers.indices() {
+            let Some(session) = self.copies.peers[peer].volumes[volume].session.as_mut() else { continue };
+            if session.clear_due.is_empty() || session.stage < Stage::Resyncing {
+                continue;
+            }
+            let is_retired =
+                session.first_write.is_some_and(|first| self.copies.volumes[volume].writes.is_retired_before(first));
+            if is_retired || Mutant::ClearBeforeRetire.active() {
+                let about = std::mem::take(&mut session.clear_due);
+                (about & self.clearable_copies(volume))
+                    .without(self.node_of(peer))
+                    .iter()
+                    .for_each(|node| self.send_clear_bits(volume, peer, node));
+            } else {
+                self.copies.schedule.poll();
+            }
+        }
+    }
+
+    fn schedule_clear_bits_during_resync(&mut self, volume: VolumeIndex) {
+        let is_resyncing =
+            self.peers.indices().any(|peer| self.session(volume, peer).is_some_and(|it| it.stage == Stage::Resyncing));
+        let (now, clear_at) = (self.out.now, &mut self.copies.volumes[volume].comparisons.clear_at);
+        *clear_at = is_resyncing.then(|| clear_at.unwrap_or(now + CLEAR_INTERVAL));
+        if clear_at.take_if(|at| self.copies.schedule.is_reached(now, *at)).is_some() {
+            self.schedule_clear_bits(volume, self.copies.members.others);
+        }
+    }
+
+    /// The copies about which `ClearBits` may be sent.
+    fn clearable_copies(&self, volume: VolumeIndex) -> NodeSet {
+        let is_merged = self.may_clear_uncompared() || Mutant::ClearUncomparedWithoutMerge.active();
+        if is_merged && self.has_local_source() {
+            self.copies.members.others
+        } else {
+            self.copies.volumes[volume].comparisons.compared
+        }
+    }
+
+    fn send_clear_bits(&mut self, volume: VolumeIndex, peer: PeerIndex, node: NodeId) {
+        let state = &self.volumes[volume];
+        let (Some((bitmap, own)), Some((_, other))) = (state.slot(self.node_of(peer)), state.slot(node)) else {
+            return;
+        };
+        let runs: Vec<_> = unmarked_runs(bitmap, [own, other]).take(CLEAR_RUNS_MAX).collect();
+        for ranges in runs.chunks(CLEAR_RANGES_MAX) {
+            self.send_copy_message(volume, peer, CopyMessage::ClearBits { node, ranges: ranges.to_vec() });
+        }
+    }
+
+    pub(super) fn on_clear_bits(&mut self, volume: VolumeIndex, node: NodeId, ranges: &[Range<u64>]) {
+        if let Some((bitmap, slot)) = self.local_disk(volume).slot_mut(node) {
+            for range in ranges {
+                bitmap.clear_range(slot, BlockIndex(range.start), BlockIndex(range.end));
+            }
+        }
+    }
+}
+
+/// The runs of blocks that are clear in both slots.
+fn unmarked_runs(bitmap: &Bitmap, slots: [usize; 2]) -> impl Iterator<Item = Range<u64>> {
+    let mut union = Bitmap::new(bitmap.blocks(), 1);
+    for slot in slots {
+        union.merge(0, bitmap, slot);
+    }
+    let mut end = BlockIndex(0);
+    std::iter::from_fn(move || {
+        let first = union.next_clear(0, end)?;
+        end = union.next_set(0, first).unwrap_or(BlockIndex(union.blocks()));
+        Some(first.0..end.0)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unmarked_runs_leave_out_the_bits_of_both_slots() {
+        let mut bitmap = Bitmap::new(100, 3);
+        for (slot, first, end) in [(0, 0, 3), (1, 2, 5), (2, 5, 100), (1, 70, 71)] {
+            bitmap.set_range(slot, BlockIndex(first), BlockIndex(end));
+        }
+        assert_eq!(unmarked_runs(&bitmap, [0, 1]).collect::<Vec<_>>(), [5..70, 71..100]);
+        assert_eq!(unmarked_runs(&bitmap, [0, 2]).map(|run| (run.start, run.end)).collect::<Vec<_>>(), [(3, 5)]);
+    }
+}

@@ -1,0 +1,102 @@
+//! The local disk under multi-copy rules: its attach, its state, its errors and its loss.
+//!
+//! No handshake compares the disk. Only CONSISTENT in its flags decides anything; whether it is UpToDate or Outdated follows
+//! from the view and the session.
+//!
+//! Invariant: a disk that fails a write or a flush is dropped without a clean close, so the next attach marks every extent
+//! of its activity log.
+
+use super::copy::CopyStage;
+use super::link::{is_attached, is_consistent};
+use super::primary::Stage;
+use crate::metadata::flags::DeviceFlags;
+use crate::model::copies::DiskMatch;
+use crate::model::ids::CommandId;
+use crate::model::state::{DiskState, Role};
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::disk::attach::SizeConflict;
+use crate::replica::disk::error::Attempt;
+use crate::replica::index::VolumeIndex;
+
+impl Resource {
+    /// Takes a disk whose metadata is ready into use, with the size in its superblock.
+    pub(in crate::replica) fn finish_copy_attach(&mut self, command: CommandId, volume: VolumeIndex) {
+        let flags = self.volumes[volume].disk.as_ref().expect("attached").superblock.flags;
+        let state = match (flags.contains(DeviceFlags::CONSISTENT), flags.contains(DeviceFlags::WAS_UP_TO_DATE)) {
+            (false, _) => DiskState::Inconsistent,
+            (true, false) => DiskState::Outdated,
+            (true, true) => DiskState::Consistent,
+        };
+        self.volumes[volume].backing.accept_disk(self.out.now, state);
+        if let Err(SizeConflict::Refused(refusal)) =
+            self.with_backing(volume, |backing, cx| backing.fit_attached_size(cx, true))
+        {
+            return self.run_backing(volume, |backing, cx| backing.fail_attach(cx, command, refusal));
+        }
+        // The disk record describes one peer, and would be out of date if the volume became a pair again.
+        self.forget_peer_disk(volume);
+        self.assign_disk_state(volume, state);
+        self.reply_to_command(command, Ok(()));
+    }
+
+    pub(in crate::replica) fn assign_disk_state(&mut self, volume: VolumeIndex, new: DiskState) {
+        let old = std::mem::replace(&mut self.volumes[volume].disk_state, new);
+        if old == new {
+            return;
+        }
+        self.log(LogLevel::Info, format!("volume {}: disk: {old} -> {new}", self.volumes[volume].settings.number));
+        self.note_copy_change();
+        self.refresh_superblock(volume);
+        if is_attached(old) && !is_attached(new) {
+            self.on_own_disk_lost(volume);
+        }
+    }
+
+    fn on_own_disk_lost(&mut self, volume: VolumeIndex) {
+        let reason = "the local disk has failed or was detached";
+        let state = &mut self.copies.volumes[volume];
+        state.commits.cancel();
+        state.growth.cancel();
+        if let Some(session) = state.session {
+            self.close_session(session.peer, reason);
+        }
+        self.cancel_stored_promotion(reason);
+        self.lose_source(reason);
+    }
+
+    /// Drops the disk after a failed operation, whatever `on-io-error` says. A failed read keeps the only good copy.
+    pub(in crate::replica) fn apply_multi_copy_error_policy(&mut self, volume: VolumeIndex, attempt: Attempt) {
+        let has_other_copy = match self.role {
+            Role::Primary => !self.copies_at(Stage::Synchronized).is_empty(),
+            _ => !self.copies.members.counted.without(self.settings.node_id).is_empty(),
+        };
+        if attempt != Attempt::Read || has_other_copy {
+            self.fail_disk(volume);
+        }
+    }
+
+    /// How the generation on the local disk relates to the grant record. `None` without a disk or a view.
+    pub(super) fn classify_own(&self, volume: VolumeIndex) -> Option<DiskMatch> {
+        let (number, generation) = (self.volumes[volume].settings.number.0, self.own_generation(volume)?);
+        Some(self.copies.view.as_ref()?.generations.classify(number, &self.settings.node_name, generation))
+    }
+
+    /// Makes the consistent disk of a Secondary UpToDate or Outdated.
+    pub(super) fn settle_secondary_disk(&mut self, volume: VolumeIndex) {
+        let is_decided_here =
+            self.role == Role::Secondary && self.copies.view.is_some() && !self.is_storing_promotion();
+        if !is_decided_here || !is_consistent(self.volumes[volume].disk_state) {
+            return;
+        }
+        let is_counted = self.copies.members.counted.contains(self.settings.node_id)
+            && matches!(self.classify_own(volume), Some(DiskMatch::Current(_)));
+        let is_mirrored = self.copies.volumes[volume]
+            .session
+            .is_some_and(|it| it.stage >= CopyStage::Finishing && self.is_synchronous(it));
+        self.assign_disk_state(
+            volume,
+            if is_counted || is_mirrored { DiskState::UpToDate } else { DiskState::Outdated },
+        );
+    }
+}

@@ -1,0 +1,310 @@
+//! Grows a multi-copy volume. Each copy zeroes the added space, so that it is equal everywhere and needs no resync.
+//!
+//! ```text
+//! Primary: Resize ─ Grow 0 ─▶ all have measured ─ Grow size ─▶ all copies have the size ─▶ zero, size ─▶ reply
+//! copy:             measure ─ Grown ─▶            zero, size ─ Grown ─▶
+//! ```
+//!
+//! Invariant: the Primary grows last, and only if no session has ended meanwhile. So every copy of the in-sync set has room
+//! for every acknowledged write, and a copy that is larger than its Primary may be cut back when its session begins.
+
+use super::copy::CopyStage;
+use super::members::names_of;
+use super::messages::{Unexpected, expect_that};
+use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
+use crate::model::ids::{CommandId, NodeId};
+use crate::model::units::{BLOCK_SECTORS, Sector, SectorRange};
+use crate::replica::Resource;
+use crate::replica::action::{Action, Area, DiskOperation};
+use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
+use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::node_set::NodeSet;
+use crate::wire::copy_message::CopyMessage;
+
+/// The sectors that one operation zeroes: 64 MiB, as for a client's request.
+const ZERO_SECTORS_MAX: u64 = 128 << 10;
+
+/// The size changes of one volume.
+#[derive(Debug, Default)]
+pub(super) struct Growth {
+    /// The added space that is still to be zeroed. The volume gets its end as its size afterwards.
+    unzeroed: Option<SectorRange>,
+    /// True while zeroes are being written, even if the change was cancelled.
+    is_zeroing: bool,
+    /// On a copy: true while the Primary's `Grow` has no reply, and while the device is measured for it.
+    owes_reply: bool,
+    is_measuring: bool,
+    /// On the Primary: the `Resize` command.
+    command: Option<Grow>,
+}
+
+impl Growth {
+    /// Cancels the local steps that have not begun.
+    pub(super) fn cancel(&mut self) {
+        (self.unzeroed, self.owes_reply, self.is_measuring) = (None, false, false);
+    }
+}
+
+#[derive(Debug)]
+struct Grow {
+    id: CommandId,
+    /// The nodes that have not finished the current stage.
+    awaited: NodeSet,
+    stage: GrowStage,
+}
+
+#[derive(Debug)]
+enum GrowStage {
+    Measuring {
+        requested: Option<u64>,
+        capacities: Vec<(u64, NodeId)>,
+    },
+    /// The other copies take this size.
+    Copies(u64),
+    /// The Primary takes this size.
+    Own(u64),
+}
+
+/// The local size.
+impl Resource {
+    /// Starts giving the local disk another size. Added space is zeroed first.
+    pub(super) fn change_size(&mut self, volume: VolumeIndex, sectors: u64) {
+        let current = self.volumes[volume].device_sectors;
+        let added = SectorRange { start: Sector(current.min(sectors)), sectors: sectors.saturating_sub(current) };
+        self.copies.volumes[volume].growth.unzeroed = Some(added);
+        self.continue_size_change(volume);
+    }
+
+    /// True until the new size is durable.
+    pub(super) fn is_size_changing(&self, volume: VolumeIndex) -> bool {
+        let growth = &self.copies.volumes[volume].growth;
+        growth.unzeroed.is_some() || growth.is_zeroing || self.volumes[volume].backing.is_resizing()
+    }
+
+    fn continue_size_change(&mut self, volume: VolumeIndex) {
+        let growth = &mut self.copies.volumes[volume].growth;
+        let Some(rest) = growth.unzeroed.take_if(|_| !growth.is_zeroing) else { return };
+        if rest.sectors == 0 {
+            return self.set_size(volume, rest.end().0, false);
+        }
+        let piece = SectorRange { sectors: rest.sectors.min(ZERO_SECTORS_MAX), ..rest };
+        (growth.unzeroed, growth.is_zeroing) =
+            (Some(SectorRange { start: piece.end(), sectors: rest.sectors - piece.sectors }), true);
+        let operation = DiskOperation::Zero {
+            area: Area::Data,
+            offset: piece.start.byte(),
+            bytes: piece.bytes(),
+            unmap: true,
+            fua: true,
+        };
+        let mut disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
+        disk.submit_direct(&mut self.out, Pending::AddedSpace(volume), operation);
+    }
+
+    pub(in crate::replica) fn on_added_space_zeroed(&mut self, volume: VolumeIndex, result: Result<(), DiskError>) {
+        self.copies.volumes[volume].growth.is_zeroing = false;
+        self.note_copy_change();
+        match result {
+            Ok(()) => self.continue_size_change(volume),
+            Err(error) => self.on_data_error(volume, &error, Attempt::write(true)),
+        }
+    }
+
+    fn own_capacity(&self, volume: VolumeIndex) -> u64 {
+        self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.capacity())
+    }
+
+    /// Continues after the local device has been measured, and its metadata is in place or could not be moved.
+    pub(in crate::replica) fn on_capacity_known(&mut self, volume: VolumeIndex, placed: Result<(), Refusal>) {
+        self.copies.volumes[volume].growth.is_measuring = false;
+        self.note_copy_change();
+        let is_awaited = |grow: &Grow| grow.awaited.contains(self.settings.node_id);
+        match placed {
+            Ok(()) => self.note_size_of(volume, self.settings.node_id, 0, self.own_capacity(volume)),
+            Err(refusal) if self.copies.volumes[volume].growth.command.as_ref().is_some_and(is_awaited) => {
+                self.end_grow(volume, Err(refusal))
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// A copy's part.
+impl Resource {
+    pub(super) fn on_grow(&mut self, volume: VolumeIndex, sectors: u64) -> Result<(), Unexpected> {
+        expect_that(self.copy_stage(volume) == Some(CopyStage::Synchronized) && sectors <= self.own_capacity(volume))?;
+        let growth = &mut self.copies.volumes[volume].growth;
+        growth.owes_reply = true;
+        if sectors == 0 {
+            growth.is_measuring = true;
+            self.out.actions.push(Action::Measure { volume: volume.0 });
+        } else {
+            self.change_size(volume, sectors);
+        }
+        Ok(())
+    }
+
+    pub(super) fn report_size_if_due(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        let is_changing = self.is_size_changing(volume);
+        let growth = &mut self.copies.volumes[volume].growth;
+        if !is_changing && !growth.is_measuring && std::mem::take(&mut growth.owes_reply) {
+            let (sectors, capacity) = (self.volumes[volume].device_sectors, self.own_capacity(volume));
+            self.send_copy_message(volume, peer, CopyMessage::Grown { sectors, capacity });
+        }
+    }
+}
+
+/// The Primary's part.
+impl Resource {
+    pub(super) fn is_resize_running(&self, volume: VolumeIndex) -> bool {
+        self.copies.volumes[volume].growth.command.is_some()
+    }
+
+    pub(super) fn begin_grow(&mut self, id: CommandId, volume: VolumeIndex, requested: Option<u64>) {
+        if let Err(refusal) = self.require_serving_primary().and_then(|()| self.check_grow(volume)) {
+            return self.reply_to_command(id, Err(refusal));
+        }
+        let stage = GrowStage::Measuring { requested, capacities: Vec::new() };
+        self.copies.volumes[volume].growth.command = Some(Grow { id, awaited: self.copies.members.copies, stage });
+        self.send_grow(volume, 0);
+        if self.volumes[volume].has_disk() {
+            self.out.actions.push(Action::Measure { volume: volume.0 });
+        }
+    }
+
+    fn check_grow(&self, volume: VolumeIndex) -> Result<(), Refusal> {
+        if self.is_resize_running(volume) || self.is_size_changing(volume) {
+            return Err(Refusal::state(StateRefusal::InTransientState, "another resize is in progress; try again"));
+        }
+        let behind = self.unsynchronized_copies();
+        if behind.is_empty() {
+            return Ok(());
+        }
+        let message = format!("a resize needs every copy, and these are not synchronized: {}", self.list_names(behind));
+        Err(Refusal::configuration(ConfigurationRefusal::ResizeDuringResync, message)
+            .next(format!("wait-sync {}", self.settings.name)))
+    }
+
+    fn list_names(&self, nodes: NodeSet) -> String {
+        self.copies.view.as_ref().map(|view| names_of(view, nodes).join(", ")).unwrap_or_default()
+    }
+
+    /// Sends `Grow` in every session, and returns the receivers.
+    fn send_grow(&mut self, volume: VolumeIndex, sectors: u64) -> NodeSet {
+        let peers: Vec<_> = self.peers.indices().filter(|peer| self.session(volume, *peer).is_some()).collect();
+        peers.iter().for_each(|peer| self.send_copy_message(volume, *peer, CopyMessage::Grow { sectors }));
+        peers.into_iter().map(|peer| self.node_of(peer)).collect()
+    }
+
+    pub(super) fn on_grown(&mut self, volume: VolumeIndex, peer: PeerIndex, sectors: u64, capacity: u64) {
+        self.note_size_of(volume, self.node_of(peer), sectors, capacity);
+    }
+
+    /// Notes a node's reply for the current stage. Any other is left over from a resize that was aborted.
+    fn note_size_of(&mut self, volume: VolumeIndex, node: NodeId, sectors: u64, capacity: u64) {
+        let Some(grow) = self.copies.volumes[volume].growth.command.as_mut().filter(|it| it.awaited.contains(node))
+        else {
+            return;
+        };
+        match &mut grow.stage {
+            GrowStage::Measuring { capacities, .. } => capacities.push((capacity, node)),
+            GrowStage::Copies(wanted) if *wanted == sectors => {}
+            GrowStage::Copies(_) | GrowStage::Own(_) => return,
+        }
+        grow.awaited.remove(node);
+    }
+
+    pub(super) fn settle_grow(&mut self, volume: VolumeIndex) {
+        let Some(grow) = self.copies.volumes[volume].growth.command.as_ref().filter(|it| it.awaited.is_empty()) else {
+            return;
+        };
+        match grow.stage {
+            GrowStage::Measuring { requested, ref capacities } => match self.choose_size(volume, requested, capacities)
+            {
+                Ok(sectors) if sectors > self.volumes[volume].device_sectors => {
+                    let awaited = self.send_grow(volume, sectors);
+                    self.set_grow_stage(volume, GrowStage::Copies(sectors), awaited);
+                }
+                result => self.end_grow(volume, result.map(drop)),
+            },
+            GrowStage::Copies(sectors) => {
+                self.set_grow_stage(volume, GrowStage::Own(sectors), NodeSet::EMPTY);
+                let state = &mut self.volumes[volume];
+                let Some(marks) = &mut state.memory_marks else { return self.change_size(volume, sectors) };
+                marks.bitmap.resize(sectors.div_ceil(BLOCK_SECTORS), false);
+                state.device_sectors = sectors;
+            }
+            GrowStage::Own(_) if self.source_node().is_none() => {
+                self.end_grow(volume, Err(StateRefusal::IsDiskless.into()))
+            }
+            GrowStage::Own(_) if self.is_size_changing(volume) => {}
+            GrowStage::Own(_) => self.end_grow(volume, Ok(())),
+        }
+    }
+
+    fn set_grow_stage(&mut self, volume: VolumeIndex, stage: GrowStage, awaited: NodeSet) {
+        if let Some(grow) = &mut self.copies.volumes[volume].growth.command {
+            (grow.stage, grow.awaited) = (stage, awaited);
+        }
+        self.note_copy_change();
+    }
+
+    /// The new size: the requested one, or the largest that every disk can hold.
+    fn choose_size(
+        &self,
+        volume: VolumeIndex,
+        requested: Option<u64>,
+        capacities: &[(u64, NodeId)],
+    ) -> Result<u64, Refusal> {
+        let (current, number) = (self.volumes[volume].device_sectors, self.volumes[volume].settings.number);
+        let room = capacities.iter().map(|(capacity, _)| *capacity);
+        let (least, most) = (room.clone().min().unwrap_or(current), room.max().unwrap_or(current));
+        // If only some disks have grown, the operator expects more than the current size.
+        let largest = if least > current { least } else { most };
+        let sectors =
+            requested.map_or(largest, |it| if it == current { it } else { it / BLOCK_SECTORS * BLOCK_SECTORS });
+        if sectors < current {
+            let message =
+                format!("volume {number} has {current} sectors, and a volume with more than two copies cannot shrink");
+            return Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message));
+        }
+        if sectors <= least {
+            return Ok(sectors);
+        }
+        let names = self
+            .list_names(capacities.iter().filter(|(capacity, _)| *capacity < sectors).map(|(_, node)| *node).collect());
+        let message = format!("volume {number} cannot have {sectors} sectors: enlarge the disks of {names} first");
+        Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message)
+            .next(format!("resize {}", self.settings.name)))
+    }
+
+    /// Aborts the resize because the session with `peer` has ended, unless the Primary has the new size already.
+    pub(super) fn abort_grow(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        let Some(grow) = &self.copies.volumes[volume].growth.command else { return };
+        if matches!(grow.stage, GrowStage::Own(sectors) if sectors == self.volumes[volume].device_sectors) {
+            return;
+        }
+        let message =
+            format!("the connection to {} was lost during the resize; try again", self.peers[peer].settings.name);
+        let refusal =
+            Refusal::state(StateRefusal::NeedConnection, message).next(format!("wait-sync {}", self.settings.name));
+        self.end_grow(volume, Err(refusal));
+    }
+
+    /// Replies to a resize that only waited for the Primary's own superblock, which the demotion writes.
+    pub(super) fn end_grow_with_period(&mut self, volume: VolumeIndex) {
+        self.end_grow(volume, Ok(()));
+    }
+
+    fn end_grow(&mut self, volume: VolumeIndex, result: Result<(), Refusal>) {
+        let growth = &mut self.copies.volumes[volume].growth;
+        if let Some(grow) = growth.command.take() {
+            growth.cancel();
+            self.reply_to_command(grow.id, result);
+            self.note_copy_change();
+        }
+    }
+}

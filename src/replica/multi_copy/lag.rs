@@ -1,0 +1,68 @@
+//! The lag of a copy: the age of the oldest write that it may lack.
+//!
+//! The Primary measures it and sends it to an asynchronous copy every second. The copy keeps the last value, so that it can
+//! say what a forced promotion would lose, and report it to the next Primary. After its restart the lag is unknown.
+
+use std::time::Duration;
+
+use super::copy::CopyStage;
+use super::state::CopyVolume;
+use crate::model::state::Role;
+use crate::model::time::Instant;
+use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::volume::Volume;
+
+/// What a copy knows of its own lag.
+#[derive(Debug, Default)]
+pub(super) struct OwnLag {
+    /// The time up to which this copy has every write.
+    current_until: Option<Instant>,
+}
+
+impl OwnLag {
+    /// Notes that this copy had every write at the time `at`.
+    pub(super) fn on_synchronized(&mut self, at: Instant) {
+        self.current_until = Some(at);
+    }
+}
+
+impl Resource {
+    /// On the Primary, the lag of a peer's copy.
+    pub(super) fn peer_lag(&self, peer: PeerIndex, now: Instant) -> Option<Duration> {
+        if self.is_synchronized(peer) {
+            return Some(self.peers[peer].log.oldest().map_or(Duration::ZERO, |oldest| now.since(oldest)));
+        }
+        let node = self.node_of(peer);
+        let is_equal = |(volume, state): (VolumeIndex, &Volume)| {
+            self.copies.volumes[volume].comparisons.compared.contains(node) && state.bits_left(node) == 0
+        };
+        if self.volumes.entries().all(is_equal) {
+            return Some(Duration::ZERO);
+        }
+        self.copies.peers[peer].current_until.map(|until| now.since(until))
+    }
+
+    /// The lag of this node's copy.
+    pub(super) fn own_lag(&self, now: Instant) -> Option<Duration> {
+        let is_mirrored = |volume: &CopyVolume| {
+            volume.session.is_some_and(|it| it.stage == CopyStage::Synchronized && self.is_synchronous(it))
+        };
+        if self.role == Role::Primary || self.copies.volumes.iter().all(is_mirrored) {
+            return Some(Duration::ZERO);
+        }
+        self.copies.own_lag.current_until.map(|until| now.since(until))
+    }
+
+    /// Takes the lag in a `Status`: this copy's own from its Primary, or the sender's from a node that is not Primary.
+    pub(super) fn on_lag_received(&mut self, volume: VolumeIndex, peer: PeerIndex, lag: Duration) {
+        let until = self.out.now.before(lag);
+        if self.is_copy_of(volume, peer) {
+            self.copies.own_lag.current_until = Some(until);
+        } else if !self.copies.peers[peer].is_primary && self.session(volume, peer).is_none() {
+            let known = &mut self.copies.peers[peer].current_until;
+            // A Primary's own record of the last session is more exact.
+            *known = known.filter(|_| self.role == Role::Primary).or(Some(until));
+        }
+    }
+}

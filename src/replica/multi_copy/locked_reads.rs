@@ -1,0 +1,113 @@
+//! The reads of a verify and of a repair. Each locks its range first, so that it has a fixed place among the writes.
+//!
+//! Invariant: a read is not removed while the disk, a peer or the ready queue has its id. One whose verify or repair has
+//! ended runs on, and its result is dropped.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::model::ids::SocketId;
+use crate::model::units::{BlockIndex, SectorRange};
+use crate::replica::Resource;
+use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
+use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::request::conflicts::{Held, Kind};
+use crate::replica::volume::Owner;
+
+/// The locked reads of all volumes, by id.
+#[derive(Debug, Default)]
+pub(super) struct LockedReads {
+    reads: BTreeMap<u64, LockedRead>,
+    started: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LockedRead {
+    pub(super) volume: VolumeIndex,
+    pub(super) range: SectorRange,
+    pub(super) held: Held,
+    purpose: Purpose,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// The Primary compares the range.
+    Compare,
+    /// A copy replies to the `DigestRequest` with this id, which arrived on this data socket.
+    Serve { peer: PeerIndex, socket: SocketId, request: u64 },
+    /// The Primary reads the majority's data, and then writes it under the same lock.
+    Repair,
+}
+
+impl LockedReads {
+    pub(super) fn len(&self) -> usize {
+        self.reads.len()
+    }
+}
+
+impl Resource {
+    /// Requests the lock for a read of these blocks, and returns the read's id. It continues from the ready queue.
+    pub(super) fn begin_locked_read(&mut self, volume: VolumeIndex, blocks: &Range<u64>, purpose: Purpose) -> u64 {
+        let start = BlockIndex(blocks.start).sector();
+        let range = SectorRange {
+            start,
+            sectors: BlockIndex(blocks.end).sector().0.min(self.volumes[volume].device_sectors) - start.0,
+        };
+        let locked = &mut self.copies.locked_reads;
+        locked.started += 1;
+        let (id, kind) = (locked.started, if purpose == Purpose::Repair { Kind::LocalWrite } else { Kind::ResyncRead });
+        let (held, is_granted) = self.volumes[volume].conflicts.hold(range, kind, Owner::LockedRead(id));
+        locked.reads.insert(id, LockedRead { volume, range, held, purpose });
+        if is_granted {
+            self.ready.push_back((volume, Owner::LockedRead(id)));
+        }
+        id
+    }
+
+    pub(in crate::replica) fn on_read_locked(&mut self, id: u64) {
+        let read = self.copies.locked_reads.reads[&id];
+        match read.purpose {
+            Purpose::Compare => self.request_digests(id, read),
+            Purpose::Serve { .. } => self.read_locked_range(id, read),
+            Purpose::Repair => self.read_for_repair(id, read),
+        }
+    }
+
+    /// Reads the range from the local disk, or ends the read if there is none.
+    pub(super) fn read_locked_range(&mut self, id: u64, LockedRead { volume, range, .. }: LockedRead) {
+        if !self.volumes[volume].has_disk() {
+            return self.end_locked_read(id, None);
+        }
+        let mut disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
+        disk.read(&mut self.out, Pending::LockedRead(volume, id), range);
+    }
+
+    pub(in crate::replica) fn on_locked_local_read(
+        &mut self,
+        volume: VolumeIndex,
+        id: u64,
+        result: Result<Bytes, DiskError>,
+    ) {
+        self.end_locked_read(id, result.as_ref().ok().cloned());
+        if let Err(error) = result {
+            self.on_data_error(volume, &error, Attempt::Read);
+        }
+    }
+
+    /// Removes a read and passes on its data, which is `None` if it failed or was not needed.
+    pub(super) fn end_locked_read(&mut self, id: u64, data: Option<Bytes>) {
+        let read = self.copies.locked_reads.reads.remove(&id).expect("a locked read ends once");
+        match read.purpose {
+            Purpose::Repair => return self.on_repair_data(id, read, data),
+            Purpose::Compare => self.on_own_blocks_read(read.volume, id, data.as_deref()),
+            Purpose::Serve { peer, socket, request } => {
+                self.send_digests(read.volume, (peer, socket), request, data.as_deref())
+            }
+        }
+        self.release_range_lock(read.volume, read.held);
+    }
+}

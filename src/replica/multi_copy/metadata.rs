@@ -1,0 +1,162 @@
+//! Makes changes of the slots, the generation and the disk state durable, in the right order.
+//!
+//! ```text
+//! commit_metadata ─▶ dirty bitmap pages ─▶ the change is applied in memory ─▶ superblock, with a flush of the data
+//! ```
+//!
+//! Invariant: a generation reaches the superblock only after every bit that was set before it. A superblock write takes
+//! whatever is in memory, so the change itself must wait for the pages.
+
+use super::link::is_attached;
+use crate::model::generation_id::GenerationId;
+use crate::model::mutants::Mutant;
+use crate::model::state::DiskState;
+use crate::replica::Resource;
+use crate::replica::disk::metadata_writer::Then;
+use crate::replica::index::VolumeIndex;
+use crate::replica::node_set::NodeSet;
+
+/// What a commit changes in the superblock, besides its flags.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Change {
+    pub(super) generation: Option<GenerationId>,
+    pub(super) disk: Option<DiskState>,
+}
+
+/// The metadata commits of one volume. A new one includes and replaces the one that runs.
+#[derive(Debug, Default)]
+pub(super) struct Commits {
+    /// The number of the latest commit. The continuations of earlier ones are ignored.
+    number: u64,
+    /// While a commit runs, the part of its change that is not applied yet.
+    running: Option<Change>,
+}
+
+impl Commits {
+    /// Drops the change of the running commit, unless it is applied already.
+    pub(super) fn cancel(&mut self) {
+        self.running = None;
+    }
+}
+
+impl Resource {
+    /// Starts a commit. It has ended when `is_committing` is false.
+    pub(super) fn commit_metadata(&mut self, volume: VolumeIndex, change: Change) {
+        let commits = &mut self.copies.volumes[volume].commits;
+        let earlier = commits.running.unwrap_or_default();
+        commits.running =
+            Some(Change { generation: change.generation.or(earlier.generation), disk: change.disk.or(earlier.disk) });
+        commits.number += 1;
+        let number = commits.number;
+        self.out.needs_another_pass = true;
+        if Mutant::GenerationBeforeBits.active() {
+            return self.on_commit_pages_written(volume, number);
+        }
+        self.volumes[volume].after_pages(Then::CommitPages(number));
+    }
+
+    pub(super) fn is_committing(&self, volume: VolumeIndex) -> bool {
+        self.copies.volumes[volume].commits.running.is_some()
+    }
+
+    pub(in crate::replica) fn on_commit_pages_written(&mut self, volume: VolumeIndex, number: u64) {
+        let commits = &mut self.copies.volumes[volume].commits;
+        let Some(change) = commits.running.as_mut().filter(|_| commits.number == number).map(std::mem::take) else {
+            return;
+        };
+        if let Some((generation, disk)) = change.generation.zip(self.volumes[volume].disk.as_mut()) {
+            let generations = &mut disk.superblock.generations;
+            (generations.current, generations.bitmap, disk.crashed_primary) = (generation, Default::default(), false);
+        }
+        if let Some(state) = change.disk {
+            self.assign_disk_state(volume, state);
+        }
+        self.after_superblock(volume, Then::CommitDurable(number));
+    }
+
+    pub(in crate::replica) fn on_commit_durable(&mut self, volume: VolumeIndex, number: u64) {
+        let commits = &mut self.copies.volumes[volume].commits;
+        commits.running.take_if(|_| commits.number == number);
+    }
+
+    /// Has the superblock's flags updated, unless the disk has failed. A failed disk must keep PRIMARY_IND.
+    pub(super) fn refresh_superblock(&mut self, volume: VolumeIndex) {
+        if is_attached(self.volumes[volume].disk_state) {
+            self.superblock_changed(volume);
+        }
+    }
+
+    /// True if the volume's activity log must count although this node is Secondary.
+    pub(in crate::replica) fn expects_writes(&self, volume: VolumeIndex) -> bool {
+        self.copies.volumes[volume].session.is_some() || self.is_storing_promotion()
+    }
+}
+
+/// Generations.
+impl Resource {
+    /// The generation in the local superblock, without the Primary flag. `None` without a usable disk.
+    pub(super) fn own_generation(&self, volume: VolumeIndex) -> Option<GenerationId> {
+        let state = &self.volumes[volume];
+        state
+            .disk
+            .as_ref()
+            .filter(|_| state.has_disk())
+            .map(|disk| disk.superblock.generations.current.with_primary_flag(false))
+    }
+
+    /// The volume's generation according to the grant record.
+    pub(super) fn current_generation(&self, volume: VolumeIndex) -> GenerationId {
+        let number = self.volumes[volume].settings.number.0;
+        self.copies.view.as_ref().map_or(GenerationId::NONE, |view| view.generations.current(number))
+    }
+
+    /// Has the Primary's own disk take the record's generation.
+    pub(super) fn store_current_generation(&mut self, volume: VolumeIndex) {
+        let current = self.current_generation(volume);
+        let is_behind = !current.is_none() && self.own_generation(volume).is_some_and(|own| own != current);
+        if is_behind && !self.is_committing(volume) {
+            self.commit_metadata(volume, Change { generation: Some(current.with_primary_flag(true)), disk: None });
+        }
+    }
+
+    pub(super) fn note_stored_generation(&mut self, volume: VolumeIndex) {
+        if self.volumes[volume].superblock_is_durable() {
+            self.copies.volumes[volume].stored_generation = self.own_generation(volume);
+        } else {
+            self.copies.schedule.poll();
+        }
+    }
+}
+
+/// Slots.
+impl Resource {
+    /// Gives each of `copies` on another node a slot.
+    pub(super) fn assign_slots(&mut self, volume: VolumeIndex, copies: NodeSet) {
+        let (state, others) = (&mut self.volumes[volume], copies.without(self.settings.node_id));
+        if let Some(disk) = state.usable_disk() {
+            disk.assign_slots(others);
+            self.out.needs_another_pass = true;
+        } else if let Some(marks) = &mut state.memory_marks {
+            marks.assign_slots(others);
+        }
+    }
+
+    /// Prepares the slots of a disk for a session or a promotion. With `is_full`, every block differs from every copy.
+    pub(super) fn prepare_slots(&mut self, volume: VolumeIndex, copies: NodeSet, must_merge: bool, is_full: bool) {
+        // Before the assignment, because the bits that count may be in the slot of a former Primary that has left since.
+        if let Some(disk) = self.volumes[volume].usable_disk().filter(|_| must_merge) {
+            disk.bitmap.merge_slots();
+        }
+        self.assign_slots(volume, copies);
+        if is_full {
+            self.slot_owners(volume).iter().for_each(|node| self.local_disk(volume).set_all_bits(node));
+        }
+    }
+
+    /// The nodes that have a slot.
+    pub(super) fn slot_owners(&self, volume: VolumeIndex) -> NodeSet {
+        let state = &self.volumes[volume];
+        let in_memory = state.memory_marks.as_ref().map(|marks| marks.slot_map);
+        state.disk.as_ref().map_or(in_memory, |disk| disk.slot_map).map_or(NodeSet::EMPTY, |map| map.owners())
+    }
+}

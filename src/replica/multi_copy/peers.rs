@@ -1,0 +1,160 @@
+//! Keeps the peers and their connections in line with the hosts of the view.
+//!
+//! A peer is never removed, so its index stays valid. One that the view does not list is *unused*: it has no connection,
+//! and its place can be given to another host.
+
+use std::time::Duration;
+
+use super::members::node_id_of;
+use super::state::CopyPeer;
+use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
+use crate::model::ids::NodeId;
+use crate::model::state::ConnectionState;
+use crate::model::time::Instant;
+use crate::replica::action::Action;
+use crate::replica::admin::refusal::Refusal;
+use crate::replica::connection::digests::Digests;
+use crate::replica::index::{PEER_SLOTS, PeerIndex};
+use crate::replica::peer::Peer;
+use crate::replica::request::Net;
+use crate::replica::settings::{Fencing, PeerSettings};
+use crate::replica::{Expectation, Precedence, Resource};
+
+/// Resets the options that would start parts of the two-copy rules.
+pub(super) fn drop_two_copy_options(settings: &mut PeerSettings) {
+    (settings.fencing, settings.allow_two_primaries) = (Fencing::DontCare, false);
+}
+
+impl Resource {
+    /// Gives a multi-copy resource a peer, as [`Self::handle`] takes an event. `index` is that of the peer with this name,
+    /// whose options change; that of an unused peer, which is replaced; or the number of peers, to add one.
+    ///
+    /// # Errors
+    /// If `index` is none of these, there are too many peers, or an option cannot change during a handshake.
+    pub fn set_peer(
+        &mut self,
+        now: Instant,
+        index: usize,
+        settings: PeerSettings,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), Refusal> {
+        let digests = Digests::of(&settings);
+        self.set_peer_with_digests(now, index, settings, digests, actions)
+    }
+
+    /// Like [`Self::set_peer`], with hash functions that the settings cannot name.
+    pub(crate) fn set_peer_with_digests(
+        &mut self,
+        now: Instant,
+        index: usize,
+        mut settings: PeerSettings,
+        digests: Digests,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), Refusal> {
+        drop_two_copy_options(&mut settings);
+        self.handle_call(now, actions, |resource| {
+            resource.place_peer(PeerIndex(index), settings, digests)?;
+            resource.settings.peers = resource.peers.iter().map(|peer| peer.settings.clone()).collect();
+            resource.find_member_peers();
+            resource.connect_members();
+            Ok(())
+        })
+    }
+
+    /// True if a view has arrived that does not list the peer, and none of the peer's writes is in flight.
+    #[must_use]
+    pub fn is_peer_unused(&self, index: usize) -> bool {
+        let peer = PeerIndex(index);
+        self.copies.view.is_some()
+            && self.copies.peers.get(peer).is_some_and(|it| !it.is_member)
+            && self.peers[peer].connection.is_off()
+            && self.is_drained(peer)
+    }
+
+    fn place_peer(&mut self, peer: PeerIndex, settings: PeerSettings, digests: Digests) -> Result<(), Refusal> {
+        let is_same = |it: &Peer| it.settings.name == settings.name && it.settings.node_id == settings.node_id;
+        if !self.is_multi_copy() || peer.0 > self.peers.len() || peer.0 >= PEER_SLOTS {
+            let message = format!("cannot add the peer {}: the resource has no room for another one", settings.name);
+            return Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message));
+        }
+        if self.peers.get(peer).is_some_and(is_same) {
+            self.refuse_net_options(peer, &settings, &digests)?;
+            self.apply_net_options(peer, settings, digests);
+        } else if peer.0 == self.peers.len() || self.is_peer_unused(peer.0) {
+            self.install_peer(peer, settings, digests);
+        } else {
+            let message =
+                format!("cannot replace the peer {}: it is still in use; try again", self.peers[peer].settings.name);
+            return Err(Refusal::state(StateRefusal::InTransientState, message));
+        }
+        Ok(())
+    }
+
+    fn install_peer(&mut self, peer: PeerIndex, settings: PeerSettings, digests: Digests) {
+        let mut state = Peer { digests, ..Peer::new(settings, self.volumes.len()) };
+        let mut copy = CopyPeer::new(self.volumes.len());
+        for volume in self.volumes.indices() {
+            copy.volumes[volume].required_since = self.copies.volumes[volume].writes.next_number();
+            // Every peer holds the volume's local pause flags.
+            if let Some(other) = self.peers.iter().next().map(|other| &other.volumes[volume]) {
+                (state.volumes[volume].user_isp, state.volumes[volume].aftr_isp) = (other.user_isp, other.aftr_isp);
+            }
+        }
+        if peer.0 == self.peers.len() {
+            self.peers.push(state);
+            self.copies.peers.push(copy);
+            return self.lease.add_peer();
+        }
+        // Flushes in flight refer to the epoch numbers, and pending writes to the former peer's results.
+        state.log = std::mem::take(&mut self.peers[peer].log);
+        self.requests.writes.iter_mut().for_each(|(_, write)| write.net[peer] = Net::NotSent);
+        (self.peers[peer], self.copies.peers[peer]) = (state, copy);
+    }
+
+    pub(super) fn node_of(&self, peer: PeerIndex) -> NodeId {
+        self.peers[peer].settings.node_id
+    }
+
+    /// The peer of the view's host with this node id, unless the configuration lacks it.
+    pub(super) fn peer_of(&self, node: NodeId) -> Option<PeerIndex> {
+        self.peers.indices().find(|peer| self.copies.peers[*peer].is_member && self.node_of(*peer) == node)
+    }
+
+    /// Notes which peers the view lists.
+    pub(super) fn find_member_peers(&mut self) {
+        let Some(view) = &self.copies.view else { return };
+        for (peer, copy) in self.peers.iter().zip(self.copies.peers.iter_mut()) {
+            copy.is_member = node_id_of(view, &peer.settings.name) == Some(peer.settings.node_id);
+        }
+    }
+
+    /// True if this node may connect to the peer. Before the first view, it establishes sockets to all and sends nothing.
+    pub(super) fn may_connect(&self, peer: PeerIndex) -> bool {
+        self.copies.view.is_none() || self.copies.members.is_listed && self.copies.peers[peer].is_member
+    }
+
+    /// Updates the cluster handshakes, connects to the hosts of the view, and disconnects from all other peers.
+    pub(super) fn connect_members(&mut self) {
+        if let Some(view) = &self.copies.view {
+            let expectation = |peer: &Peer| Expectation {
+                own: view.handshake.clone(),
+                peer: peer.settings.name.clone(),
+                latest: view.starts.get(&peer.settings.name).copied(),
+                epoch: view.epoch,
+                precedence: Precedence::Generations,
+            };
+            self.on_expectations(self.peers.iter().map(expectation).collect());
+        }
+        for peer in self.peers.indices() {
+            match (self.may_connect(peer), self.peers[peer].connection.is_off()) {
+                (true, true) if self.copies.wants_connections => self.start_connecting(peer, Duration::ZERO),
+                (false, false) => {
+                    self.end_link(peer, ConnectionState::Disconnecting);
+                    let reason = "the cluster does not list both nodes as hosts of this resource";
+                    self.peers[peer].connection.set_reason(Some(reason.into()));
+                }
+                _ => {}
+            }
+        }
+    }
+}

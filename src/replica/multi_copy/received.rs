@@ -1,0 +1,109 @@
+//! A copy's pending writes: those that it has received and that the Primary has not retired.
+//!
+//! Invariant: a pending write counts as marked for every other copy. Its extents stay pinned in the activity log, so a crash
+//! marks it, and so does the end of the session.
+
+use std::collections::VecDeque;
+
+use super::messages::{Unexpected, expect_that};
+use crate::model::mutants::Mutant;
+use crate::model::units::SectorRange;
+use crate::replica::Resource;
+use crate::replica::index::VolumeIndex;
+use crate::replica::node_set::NodeSet;
+
+/// The pending writes of one volume. They are numbered in the order of their arrival, over all sessions.
+#[derive(Debug, Default)]
+pub(super) struct ReceivedWrites {
+    queue: VecDeque<ReceivedWrite>,
+    /// The number of the oldest pending write.
+    front: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ReceivedWrite {
+    range: SectorRange,
+    is_done: bool,
+    /// The incarnation of the disk in whose log the write is pinned. The receiver holds the pin until the write is done.
+    pin: Option<u64>,
+}
+
+impl ReceivedWrites {
+    pub(super) fn next_number(&self) -> u64 {
+        self.front + self.queue.len() as u64
+    }
+
+    /// True if the disk has completed every write with a lower number.
+    pub(super) fn is_done_before(&self, number: u64) -> bool {
+        self.queue.iter().take(number.saturating_sub(self.front) as usize).all(|write| write.is_done)
+    }
+
+    pub(super) fn ranges(&self) -> impl ExactSizeIterator<Item = SectorRange> {
+        self.queue.iter().map(|write| write.range)
+    }
+
+    fn pop(&mut self) -> Option<ReceivedWrite> {
+        self.queue.pop_front().inspect(|_| self.front += 1)
+    }
+}
+
+impl Resource {
+    /// Adds a write from the Primary, and returns its number.
+    pub(in crate::replica) fn add_received_write(&mut self, volume: VolumeIndex, range: SectorRange) -> u64 {
+        if Mutant::MirroredWriteClearsBit.active()
+            && let Some(session) = self.copies.volumes[volume].session
+        {
+            self.clear_touched_blocks(volume, session.terms.source, range);
+        }
+        let received = &mut self.copies.volumes[volume].received;
+        received.queue.push_back(ReceivedWrite { range, is_done: false, pin: None });
+        received.next_number() - 1
+    }
+
+    /// Takes over the pin of a write that has ended. Returns it instead if the session has ended, which has marked the write.
+    pub(in crate::replica) fn on_received_write_done(
+        &mut self,
+        volume: VolumeIndex,
+        number: u64,
+        mut pin: Option<u64>,
+    ) -> Option<u64> {
+        let received = &mut self.copies.volumes[volume].received;
+        if let Some(write) = number.checked_sub(received.front).and_then(|index| received.queue.get_mut(index as usize))
+        {
+            (write.is_done, write.pin) = (true, pin.take_if(|_| !Mutant::CopyUnpinsBeforeRetire.active()));
+        }
+        pin
+    }
+
+    pub(in crate::replica) fn has_received_writes(&self, volume: VolumeIndex) -> bool {
+        !self.copies.volumes[volume].received.queue.is_empty()
+    }
+
+    /// Handles `Retire`: marks the oldest writes for the copies that lack them, and unpins them.
+    pub(super) fn on_retire(&mut self, volume: VolumeIndex, count: u32, lacking: NodeSet) -> Result<(), Unexpected> {
+        let received = &self.copies.volumes[volume].received;
+        expect_that(
+            count as usize <= received.queue.len() && received.is_done_before(received.front + u64::from(count)),
+        )?;
+        let lacking = if Mutant::RetireMarksNothing.active() { NodeSet::EMPTY } else { lacking };
+        (0..count).for_each(|_| self.retire_received_write(volume, lacking));
+        Ok(())
+    }
+
+    /// Marks the pending writes of an ended session for every copy. It is unknown which of them have these writes.
+    pub(super) fn mark_received_writes(&mut self, volume: VolumeIndex) {
+        let owners = self.slot_owners(volume);
+        let lacking = if Mutant::ForgetPendingWrites.active() { NodeSet::EMPTY } else { owners };
+        while self.has_received_writes(volume) {
+            self.retire_received_write(volume, lacking);
+        }
+    }
+
+    fn retire_received_write(&mut self, volume: VolumeIndex, lacking: NodeSet) {
+        let Some(ReceivedWrite { range, pin, .. }) = self.copies.volumes[volume].received.pop() else { return };
+        self.mark_for(volume, lacking, range);
+        if let Some(incarnation) = pin {
+            self.unpin_extents(volume, incarnation, range);
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The report to the cluster manager: whether this node could serve and, on the Primary, the state of each copy.
+
+use super::link::is_consistent;
+use super::members::node_id_of;
+use super::primary::{Readiness, Stage};
+use super::role::Source;
+use crate::model::copies::{CopyReport, CopyState, DiskFitness, DiskMatch, GrantView, PeerCopy};
+use crate::model::mutants::Mutant;
+use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+
+/// The last report that was taken.
+#[derive(Debug, Default)]
+pub(super) struct ReportState {
+    last: Option<CopyReport>,
+    /// False if the report may have changed since.
+    is_current: bool,
+}
+
+impl ReportState {
+    pub(super) fn invalidate(&mut self) {
+        self.is_current = false;
+    }
+}
+
+/// The lowest generation number of some disks. `None` unless all are current.
+fn lowest_number(disks: impl Iterator<Item = Option<DiskMatch>>) -> Option<u64> {
+    disks.map(|found| if let Some(DiskMatch::Current(number)) = found { Some(number) } else { None }).min().flatten()
+}
+
+impl Resource {
+    /// The report for the cluster manager, if it has changed since the last call. A two-copy resource has none.
+    pub fn take_copy_report(&mut self) -> Option<CopyReport> {
+        if std::mem::replace(&mut self.copies.report.is_current, true) || !self.is_multi_copy() {
+            return None;
+        }
+        let report = Some(self.copy_report()).filter(|report| self.copies.report.last.as_ref() != Some(report))?;
+        self.copies.report.last = Some(report.clone());
+        Some(report)
+    }
+
+    fn copy_report(&self) -> CopyReport {
+        let mut report = CopyReport::default();
+        let Some(view) = &self.copies.view else { return report };
+        let stored = |volume: VolumeIndex| {
+            let (number, generation) =
+                (self.volumes[volume].settings.number.0, self.copies.volumes[volume].stored_generation?);
+            Some(view.generations.classify(number, &self.settings.node_name, generation))
+        };
+        report.view_number = view.number;
+        report.disk = self.disk_fitness();
+        report.stored_number = lowest_number(self.volumes.indices().map(stored));
+        let Some(period) = &self.copies.period else { return report };
+        report.primary_epoch = Some(period.epoch);
+        report.has_source = self.source_node().is_some();
+        report.has_lost_source = period.source == Source::Lost;
+        report.is_gate_open = self.is_gate_open();
+        report.needs_slot_merge = self.needs_slot_merge();
+        for (name, _) in view.set.copies().filter(|(name, _)| *name != self.settings.node_name) {
+            let peer = node_id_of(view, name).and_then(|node| self.peer_of(node));
+            report.peers.insert(name.to_owned(), peer.map(|peer| self.peer_copy(peer)).unwrap_or_default());
+        }
+        report
+    }
+
+    /// Whether this node could serve as Primary.
+    pub(super) fn disk_fitness(&self) -> DiskFitness {
+        let members = &self.copies.members;
+        if self.configuration_problem().is_some() {
+            return DiskFitness::Missing;
+        }
+        if members.is_diskless {
+            let has_source =
+                self.source_peer().is_some() || self.source_candidates().any(|peer| self.has_current_disks(peer));
+            return if has_source { DiskFitness::Usable } else { DiskFitness::Missing };
+        }
+        // The operator has forced the disk of the first promotion. One that is attached later under that grant may be blank.
+        let is_first = |view: &GrantView| view.is_forced && self.copies.last_epoch != Some(view.epoch);
+        let is_forced = self.is_holder() && self.copies.view.as_ref().is_some_and(is_first);
+        let of_volume = |volume: VolumeIndex| match self.classify_own(volume) {
+            None => DiskFitness::Missing,
+            Some(_) if is_forced && !self.current_generation(volume).is_none() => DiskFitness::Usable,
+            Some(DiskMatch::Current(_)) if is_consistent(self.volumes[volume].disk_state) => DiskFitness::Usable,
+            Some(DiskMatch::Current(_) | DiskMatch::Blank | DiskMatch::Old) => DiskFitness::NeedsFullResync,
+            Some(_) => DiskFitness::Foreign,
+        };
+        let worst_first = [DiskFitness::Missing, DiskFitness::Foreign, DiskFitness::NeedsFullResync];
+        let is_found = |fitness: &DiskFitness| self.volumes.indices().any(|volume| of_volume(volume) == *fitness);
+        worst_first.into_iter().find(is_found).unwrap_or(DiskFitness::Usable)
+    }
+
+    fn peer_copy(&self, peer: PeerIndex) -> PeerCopy {
+        let mut copy = PeerCopy::default();
+        copy.state = self.copy_state(peer);
+        copy.incarnation = self.peers[peer].link().and_then(|link| link.incarnation());
+        copy.is_confirmed = self.is_confirmed(peer);
+        copy.stored_number = lowest_number(self.volumes.indices().map(|volume| self.classify_peer(volume, peer)));
+        copy
+    }
+
+    pub(super) fn copy_state(&self, peer: PeerIndex) -> CopyState {
+        let is_unusable = |volume| matches!(self.readiness(volume, peer), Readiness::Unusable(_));
+        match self.slowest_stage(peer) {
+            _ if !self.is_linked(peer) => CopyState::Disconnected,
+            None if self.volumes.indices().any(is_unusable) => CopyState::Unusable,
+            Some(Stage::Synchronized) => CopyState::Synchronized,
+            Some(Stage::Resyncing) => CopyState::Resyncing,
+            _ => CopyState::Starting,
+        }
+    }
+
+    /// True if a required copy durably has every write that was acknowledged without waiting for it.
+    fn is_confirmed(&self, peer: PeerIndex) -> bool {
+        self.copies.members.required.contains(self.node_of(peer))
+            && self.is_synchronized(peer)
+            && (!self.awaits_retirement(peer) || Mutant::CountBeforeConfirmation.active())
+    }
+
+    /// True while a write from before the peer became required is pending.
+    pub(super) fn awaits_retirement(&self, peer: PeerIndex) -> bool {
+        let mut volumes = self.copies.volumes.iter().zip(self.copies.peers[peer].volumes.iter());
+        volumes.any(|(volume, at)| !volume.writes.is_retired_before(at.required_since))
+    }
+}

@@ -1,0 +1,185 @@
+//! The state of the multi-copy rules, as the resource, its volumes and its peers hold it. Each part is defined in the file
+//! that changes it. Under two-copy rules all of it stays empty.
+
+use super::MultiCopyOptions;
+use super::copy::CopySession;
+use super::exchange::Transfers;
+use super::grow::Growth;
+use super::lag::OwnLag;
+use super::locked_reads::LockedReads;
+use super::members::Members;
+use super::metadata::Commits;
+use super::primary::{Comparisons, Retry, Session};
+use super::received::ReceivedWrites;
+use super::remote_reads::RemoteReads;
+use super::report::ReportState;
+use super::role::{Period, Promotion};
+use super::verify::Verify;
+use super::writes::PendingWrites;
+use crate::model::copies::GrantView;
+use crate::model::generation_id::GenerationId;
+use crate::model::ids::CommandId;
+use crate::model::time::{Instant, earlier};
+use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
+use crate::replica::settings::Settings;
+use crate::wire::copy_message::{NodeStatus, SessionTerms};
+
+/// The multi-copy state of a resource.
+#[derive(Debug)]
+pub(in crate::replica) struct MultiCopyState {
+    /// `None` under two-copy rules.
+    pub(super) options: Option<MultiCopyOptions>,
+    /// The manager's latest view, and the same by node id.
+    pub(super) view: Option<GrantView>,
+    pub(super) members: Members,
+    pub(super) schedule: Schedule,
+    /// True from `connect` to `disconnect` or `down`. A host that joins meanwhile is connected.
+    pub(super) wants_connections: bool,
+    pub(super) promotion: Option<Promotion>,
+    /// Present exactly while this node is Primary.
+    pub(super) period: Option<Period>,
+    /// The epoch of the last period that has ended.
+    pub(super) last_epoch: Option<u64>,
+    pub(super) volumes: IndexVec<VolumeIndex, CopyVolume>,
+    pub(super) peers: IndexVec<PeerIndex, CopyPeer>,
+    pub(super) remote_reads: RemoteReads,
+    pub(super) locked_reads: LockedReads,
+    pub(super) report: ReportState,
+    pub(super) own_lag: OwnLag,
+    /// Why `before-resync-target` kept the last session from beginning.
+    pub(super) handler_failure: Option<String>,
+}
+
+impl MultiCopyState {
+    pub(in crate::replica) fn new(options: Option<MultiCopyOptions>, settings: &Settings) -> Self {
+        Self {
+            options,
+            view: None,
+            members: Members::default(),
+            schedule: Schedule::default(),
+            wants_connections: false,
+            promotion: None,
+            period: None,
+            last_epoch: None,
+            volumes: settings.volumes.iter().map(|_| CopyVolume::default()).collect(),
+            peers: settings.peers.iter().map(|_| CopyPeer::new(settings.volumes.len())).collect(),
+            remote_reads: RemoteReads::default(),
+            locked_reads: LockedReads::default(),
+            report: ReportState::default(),
+            own_lag: OwnLag::default(),
+            handler_failure: None,
+        }
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| options.is_alone)
+    }
+
+    pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
+        self.schedule.wake_at
+    }
+
+    /// Keeps later views from starting connections.
+    pub(in crate::replica) fn stop_connecting(&mut self) {
+        self.wants_connections = false;
+    }
+
+    /// When a verify of every block of the volume last ended.
+    pub(in crate::replica) fn verified_at(&self, volume: VolumeIndex) -> Option<Instant> {
+        self.volumes[volume].verify.completed_at
+    }
+}
+
+/// When `settle_sessions` must run again.
+#[derive(Debug, Default)]
+pub(super) struct Schedule {
+    is_due: bool,
+    wake_at: Option<Instant>,
+}
+
+impl Schedule {
+    /// Has it run in the next pass. The caller makes sure that there is one.
+    pub(super) fn note_change(&mut self) {
+        self.is_due = true;
+    }
+
+    /// Has it run in the next pass of this or a later event, for a step that waits for I/O which does not report here.
+    pub(super) fn poll(&mut self) {
+        self.is_due = true;
+    }
+
+    /// True if `at` has passed. Otherwise it has a timer set for then.
+    pub(super) fn is_reached(&mut self, now: Instant, at: Instant) -> bool {
+        if at > now {
+            self.wake_at = earlier(self.wake_at, Some(at));
+        }
+        at <= now
+    }
+
+    /// True if it must run now. Each step that still waits then asks again for its poll or its timer.
+    pub(super) fn begin_pass(&mut self) -> bool {
+        self.wake_at = self.wake_at.filter(|_| !self.is_due);
+        std::mem::take(&mut self.is_due)
+    }
+}
+
+/// The multi-copy state of a volume.
+#[derive(Debug, Default)]
+pub(super) struct CopyVolume {
+    pub(super) commits: Commits,
+    /// The generation that is durable on the local disk.
+    pub(super) stored_generation: Option<GenerationId>,
+    pub(super) growth: Growth,
+    /// The session in which this node is the copy, and its pending writes.
+    pub(super) session: Option<CopySession>,
+    pub(super) received: ReceivedWrites,
+    /// The `invalidate` commands that wait for a full resync to begin.
+    pub(super) invalidations: Vec<CommandId>,
+    /// The pending writes of this node as Primary.
+    pub(super) writes: PendingWrites,
+    pub(super) comparisons: Comparisons,
+    pub(super) verify: Verify,
+}
+
+/// The multi-copy state of a peer.
+#[derive(Debug)]
+pub(super) struct CopyPeer {
+    /// True if the view lists a host with this peer's name and node id.
+    pub(super) is_member: bool,
+    /// The role in the peer's last `Status`.
+    pub(super) is_primary: bool,
+    pub(super) retry: Retry,
+    /// On the Primary, the time up to which the copy has every write, while it is not synchronized.
+    pub(super) current_until: Option<Instant>,
+    pub(super) volumes: IndexVec<VolumeIndex, CopyPeerVolume>,
+}
+
+impl CopyPeer {
+    pub(super) fn new(volumes: usize) -> Self {
+        Self {
+            is_member: false,
+            is_primary: false,
+            retry: Retry::default(),
+            current_until: None,
+            volumes: (0..volumes).map(|_| CopyPeerVolume::default()).collect(),
+        }
+    }
+}
+
+/// The multi-copy state of one volume with one peer.
+#[derive(Debug, Default)]
+pub(super) struct CopyPeerVolume {
+    /// The peer's last `Status` on this connection.
+    pub(super) status: Option<NodeStatus>,
+    /// The last `Status` sent on this connection, without its lag, and when it was sent.
+    pub(super) sent_status: Option<(NodeStatus, Instant)>,
+    /// The peer's `BeginSession`, until this node can act on it.
+    pub(super) offer: Option<SessionTerms>,
+    /// The session in which this node is the Primary.
+    pub(super) session: Option<Session>,
+    pub(super) transfers: Transfers,
+    /// The number of the first write after the last session that mirrored writes.
+    pub(super) ended_at: u64,
+    /// The number of the first write after the copy became required.
+    pub(super) required_since: u64,
+}

@@ -1,0 +1,141 @@
+//! The status of the copies for operators, with the reason for each copy that is not synchronized.
+
+use super::copy::CopyStage;
+use super::members::{names_of, node_id_of};
+use super::primary::{Obstacle, Readiness};
+use super::role::Source;
+use crate::control::copies::{CopyDetail, CopyStatus};
+use crate::model::copies::{CopyHost, CopyState, DiskFitness, GrantView};
+use crate::model::ids::NodeId;
+use crate::model::state::{DiskState, Role};
+use crate::model::time::Instant;
+use crate::replica::Resource;
+use crate::replica::index::PeerIndex;
+use crate::replica::node_set::NodeSet;
+use crate::replica::resync::progress::BLOCK_KIB;
+
+impl Obstacle {
+    fn text(self) -> &'static str {
+        match self {
+            Self::NoDisk => "its disk has failed or is not attached",
+            Self::TooSmall => "its disk is smaller than the volume; enlarge it, and attach it again",
+            Self::Foreign => {
+                "its disk has unrelated data, or was promoted without the cluster; run invalidate there to overwrite it, or \
+                 primary --force to keep it"
+            }
+            Self::Incomplete => "its disk is blank, old or Inconsistent, and needs a resync",
+        }
+    }
+}
+
+impl Resource {
+    /// The copies of a multi-copy resource as this node knows them at `now`. `None` under two-copy rules.
+    #[must_use]
+    pub fn copy_status(&self, now: Instant) -> Option<CopyStatus> {
+        self.copies.options.as_ref()?;
+        let has_shared_slot =
+            self.volumes.iter().filter_map(|volume| volume.disk.as_ref()).any(|disk| disk.bitmap.is_shared());
+        let problem = self.configuration_problem().or_else(|| self.copies.handler_failure.clone());
+        let status = CopyStatus { has_shared_slot, problem, ..CopyStatus::default() };
+        let Some(view) = &self.copies.view else { return Some(status) };
+        let site = view.holder.as_ref().and_then(|holder| view.set.site_of(holder)).unwrap_or(view.set.site);
+        let session_source =
+            self.copies.volumes.iter().find_map(|volume| volume.session).map(|session| session.terms.source);
+        let awaited = if self.role == Role::Primary { self.awaited_copies() } else { NodeSet::EMPTY };
+        Some(CopyStatus {
+            primary: view.holder.clone(),
+            source: self.source_node().or(session_source).and_then(|node| names_of(view, NodeSet::of(node)).pop()),
+            minimum: view.set.minimum(site),
+            lacks_quorum: view.lacks_quorum,
+            awaited: names_of(view, awaited),
+            copies: view.set.hosts.iter().map(|(name, host)| self.copy_detail(now, view, (name, host), site)).collect(),
+            verify: self.volumes.indices().filter_map(|volume| self.verify_status(volume)).collect(),
+            ..status
+        })
+    }
+
+    /// Why this node can be neither Primary nor a copy, whatever the state of its disk.
+    pub(super) fn configuration_problem(&self) -> Option<String> {
+        let own = self.settings.node_id;
+        let Some(view) = &self.copies.view else {
+            let problem = match self.copies.is_alone() {
+                true => "this node runs without the cluster, and replicates to no other copy",
+                false => "the cluster has no record of this resource's copies yet",
+            };
+            return Some(problem.into());
+        };
+        let has_disk = self.volumes.iter().any(|volume| volume.disk_state != DiskState::Diskless);
+        match node_id_of(view, &self.settings.node_name) {
+            None => Some("the cluster does not list this node as a host of the resource".into()),
+            Some(listed) if listed != own => {
+                Some(format!("this node has node-id {own} in its configuration, and {listed} in the cluster"))
+            }
+            _ if self.copies.members.is_diskless && has_disk => {
+                Some("the cluster lists this node as diskless, but it has a disk".into())
+            }
+            _ => None,
+        }
+    }
+
+    fn copy_detail(&self, now: Instant, view: &GrantView, (name, host): (&String, &CopyHost), site: u8) -> CopyDetail {
+        let detail = CopyDetail {
+            node: name.clone(),
+            site: host.site,
+            is_diskless: host.is_diskless,
+            is_asynchronous: host.site != site && !view.required.contains(name),
+            is_in_sync_set: view.counted.contains(name),
+            ..CopyDetail::default()
+        };
+        let Some(node) = NodeId::new(host.node_id).filter(|_| !host.is_diskless) else { return detail };
+        let marked_kib = self.volumes.iter().map(|volume| volume.bits_left(node) * BLOCK_KIB).sum();
+        let (is_synchronized, lag, reason) = match self.peer_of(node) {
+            _ if *name == self.settings.node_name => {
+                (self.is_own_copy_synchronized(), self.own_lag(now), self.own_reason())
+            }
+            Some(peer) if self.role == Role::Primary => {
+                (Some(self.is_synchronized(peer)), self.peer_lag(peer, now), self.peer_reason(peer))
+            }
+            Some(_) => (None, None, None),
+            None => {
+                let reason = "this node's configuration lacks that host, or gives it another node-id";
+                ((self.role == Role::Primary).then_some(false), None, Some(reason))
+            }
+        };
+        let lag_ms = lag.map(|lag| lag.as_millis() as u64);
+        CopyDetail { marked_kib, is_synchronized, lag_ms, reason: reason.map(str::to_owned), ..detail }
+    }
+
+    /// `None` while there is no Primary to be synchronized with.
+    fn is_own_copy_synchronized(&self) -> Option<bool> {
+        if let Some(period) = &self.copies.period {
+            return Some(period.source == Source::Local);
+        }
+        self.copies.view.as_ref()?.holder.as_ref()?;
+        Some(self.volumes.indices().all(|volume| self.copy_stage(volume) == Some(CopyStage::Synchronized)))
+    }
+
+    fn own_reason(&self) -> Option<&'static str> {
+        let has_session = self.volumes.indices().any(|volume| self.copy_stage(volume).is_some());
+        match self.disk_fitness() {
+            DiskFitness::Missing => Some(Obstacle::NoDisk.text()),
+            _ if has_session => (self.is_own_copy_synchronized() == Some(false)).then_some("it is being resynced"),
+            DiskFitness::Foreign => Some(Obstacle::Foreign.text()),
+            DiskFitness::NeedsFullResync => Some(Obstacle::Incomplete.text()),
+            _ => (self.is_own_copy_synchronized() == Some(false)).then_some("the Primary does not replicate to it"),
+        }
+    }
+
+    fn peer_reason(&self, peer: PeerIndex) -> Option<&'static str> {
+        let obstacle = |volume| {
+            if let Readiness::Unusable(obstacle) = self.readiness(volume, peer) { Some(obstacle) } else { None }
+        };
+        match self.copy_state(peer) {
+            CopyState::Synchronized => None,
+            _ if self.copies.members.offline.contains(self.node_of(peer)) => Some("the cluster has lost this node"),
+            CopyState::Disconnected => Some("it is not connected to the Primary"),
+            CopyState::Unusable => self.volumes.indices().find_map(obstacle).map(Obstacle::text),
+            CopyState::Resyncing => Some("it is being resynced"),
+            _ => Some("its resync has not begun"),
+        }
+    }
+}

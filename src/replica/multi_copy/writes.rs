@@ -1,0 +1,289 @@
+//! The Primary's pending writes: mirrors each write, marks it for the copies that do not get it, and retires it.
+//!
+//! A write is *pending* from its submission until every copy has confirmed its epoch or has it marked here. Writes are
+//! retired in the order of their submission, which is also the order in which each copy has received them. So `Retire`
+//! needs only a count.
+//!
+//! Invariants: a write is marked for a copy before it is written anywhere without that copy. A copy that is lost has every
+//! unconfirmed write marked, acknowledged or not. The pending writes touch no more extents than the smallest activity log
+//! holds, so no copy waits for a `Retire` that is behind the waiting write in its stream.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use super::primary::Stage;
+use crate::activity_log::SLOTS_MIN;
+use crate::model::ids::NodeId;
+use crate::model::mutants::Mutant;
+use crate::model::units::{BLOCK_SECTORS, ExtentIndex, SectorRange};
+use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::replica::node_set::NodeSet;
+use crate::replica::request::{Local, Net, Write};
+use crate::wire::copy_message::CopyMessage;
+use crate::wire::packet::DataFlags;
+
+/// The unconfirmed data at which an asynchronous copy is given up if `congestion-fill` is not set: 32 MiB.
+const CONGESTION_SECTORS_DEFAULT: u64 = 65536;
+
+/// The pending writes of one volume. They are numbered in the order of their submission.
+#[derive(Debug, Default)]
+pub(super) struct PendingWrites {
+    queue: VecDeque<WriteKey>,
+    /// The number of the oldest pending write.
+    front: u64,
+    /// The number of pending writes in each extent.
+    extents: BTreeMap<ExtentIndex, u32>,
+    /// The number of slots of the smallest activity log. `None` without a disk and without a session.
+    extents_max: Option<usize>,
+    /// The writes that wait because of `extents_max`, oldest first.
+    waiting: VecDeque<WriteKey>,
+}
+
+fn extents_of(range: SectorRange) -> impl Iterator<Item = ExtentIndex> {
+    let (first, last) = range.extents();
+    (first.0..=last.0).map(ExtentIndex)
+}
+
+impl PendingWrites {
+    pub(super) fn next_number(&self) -> u64 {
+        self.front + self.queue.len() as u64
+    }
+
+    /// True if every write with a lower number is retired.
+    pub(super) fn is_retired_before(&self, number: u64) -> bool {
+        self.front >= number
+    }
+
+    pub(super) fn keys(&self) -> impl ExactSizeIterator<Item = WriteKey> {
+        self.queue.iter().copied()
+    }
+
+    fn has_room_for(&self, range: SectorRange) -> bool {
+        let added = extents_of(range).filter(|extent| !self.extents.contains_key(extent)).count();
+        self.extents_max.is_none_or(|most| self.extents.len() + added <= most)
+    }
+
+    /// True if the pending writes touch more than so many quarters of the extents that they may.
+    fn exceeds_quarters(&self, quarters: usize) -> bool {
+        self.extents_max.is_some_and(|most| 4 * self.extents.len() > quarters * most)
+    }
+
+    fn push(&mut self, write: WriteKey, range: SectorRange) {
+        self.queue.push_back(write);
+        extents_of(range).for_each(|extent| *self.extents.entry(extent).or_default() += 1);
+    }
+
+    fn pop(&mut self, range: SectorRange) {
+        self.queue.pop_front();
+        self.front += 1;
+        for extent in extents_of(range) {
+            let count = self.extents.get_mut(&extent).expect("a pending write counts in its extents");
+            *count -= 1;
+            if *count == 0 {
+                self.extents.remove(&extent);
+            }
+        }
+    }
+}
+
+/// Submission.
+impl Resource {
+    /// True if writes and flushes wait for the peer: it is in this site, or required.
+    pub(in crate::replica) fn is_awaited(&self, peer: PeerIndex) -> bool {
+        self.copies.members.is_awaited(self.node_of(peer))
+    }
+
+    /// Takes the size of the smallest activity log among the local disk and the copies with a session.
+    pub(super) fn update_extent_limit(&mut self, volume: VolumeIndex) {
+        let own = self.volumes[volume].disk.as_ref().map(|disk| disk.superblock.al_nr_extents as usize);
+        let in_session = self.copies.peers.iter().map(|peer| &peer.volumes[volume]).filter(|at| at.session.is_some());
+        let theirs = in_session.filter_map(|at| at.status).map(|status| usize::from(status.log_slots.max(SLOTS_MIN)));
+        self.copies.volumes[volume].writes.extents_max = theirs.chain(own).min();
+    }
+
+    /// Submits a write that has its range and its local extents, or lets it wait for room in the copies' activity logs.
+    pub(in crate::replica) fn submit_to_copies(&mut self, write: WriteKey) {
+        let Write { volume, range, .. } = self.requests.writes[write];
+        let pending = &mut self.copies.volumes[volume].writes;
+        if pending.waiting.is_empty() && pending.has_room_for(range) {
+            return self.mirror_write(write);
+        }
+        pending.waiting.push_back(write);
+        self.out.needs_another_pass = true;
+    }
+
+    fn mirror_write(&mut self, write: WriteKey) {
+        let Write { volume, range, .. } = self.requests.writes[write];
+        self.volumes[volume].requests.writes_running += 1;
+        self.copies.volumes[volume].writes.push(write, range);
+        let mut lacking = self.copies.members.others;
+        for peer in self.peers.indices() {
+            if self.session(volume, peer).is_some_and(|it| it.first_write.is_some()) && self.send_to_copy(write, peer) {
+                lacking.remove(self.node_of(peer));
+            }
+        }
+        if self.copies.is_alone() {
+            self.mark_out_of_sync(volume, range);
+        }
+        self.mark_for(volume, lacking, range);
+        if self.volumes[volume].has_disk() {
+            self.submit_to_disk(write, volume, range);
+        } else {
+            self.requests.writes[write].local = Local::Absent;
+            // The write may complete at once, after the pending writes were settled in this pass.
+            self.out.needs_another_pass = true;
+        }
+        self.try_complete(write);
+    }
+
+    /// Sends a write in a session. Returns false if the session had to be closed instead.
+    fn send_to_copy(&mut self, write: WriteKey, peer: PeerIndex) -> bool {
+        let Write { volume, range, ref content, .. } = self.requests.writes[write];
+        let is_awaited = self.is_awaited(peer);
+        if self.piece_limit(volume, peer, content) < range.bytes() {
+            self.close_session(peer, "a pending write is larger than this peer accepts");
+            return false;
+        }
+        if !is_awaited && self.has_full_link(peer) {
+            self.close_congested_session(peer);
+            return false;
+        }
+        // A copy that is not awaited has a consistent image only through the order of epochs.
+        let is_unordered = is_awaited && self.may_send_unordered(volume, peer);
+        self.send_write(write, volume, peer, if is_unordered { DataFlags::UNORDERED } else { DataFlags::NONE });
+        if !is_awaited {
+            self.requests.writes[write].net[peer] = Net::Accepted;
+        }
+        if Mutant::MirroredWriteClearsBit.active() {
+            self.clear_touched_blocks(volume, self.node_of(peer), range);
+        }
+        true
+    }
+
+    fn has_full_link(&self, peer: PeerIndex) -> bool {
+        let state = &self.peers[peer];
+        let most = Some(state.settings.congestion.fill_sectors).filter(|sectors| *sectors > 0);
+        state.log.pages() * BLOCK_SECTORS >= most.unwrap_or(CONGESTION_SECTORS_DEFAULT)
+    }
+
+    fn close_congested_session(&mut self, peer: PeerIndex) {
+        self.copies.peers[peer].retry.is_congested = true;
+        self.abort_session(peer, "the link cannot keep up with the writes; the copy will be resynced");
+    }
+
+    /// Marks a range for each of these copies that has a slot.
+    pub(super) fn mark_for(&mut self, volume: VolumeIndex, copies: NodeSet, range: SectorRange) {
+        copies.iter().for_each(|node| self.local_disk(volume).set_bits(node, range));
+    }
+
+    /// Only for `Mutant::MirroredWriteClearsBit`.
+    pub(super) fn clear_touched_blocks(&mut self, volume: VolumeIndex, node: NodeId, range: SectorRange) {
+        if let Some((bitmap, slot)) = self.local_disk(volume).slot_mut(node) {
+            let (first, end) = range.blocks_touched();
+            bitmap.clear_range(slot, first, end);
+        }
+    }
+
+    /// Marks every write that a lost copy has not confirmed.
+    pub(super) fn abandon_mirrored_writes(&mut self, peer: PeerIndex) {
+        for write in self.peers[peer].log.abandon() {
+            self.remove_from_epoch(write, peer);
+            let state = &mut self.requests.writes[write];
+            if !(state.net[peer] == Net::Written && Mutant::MarkOnlyUnwrittenWrites.active()) {
+                state.net[peer] = Net::Lost;
+                let (volume, range) = (state.volume, state.range);
+                self.mark_for(volume, NodeSet::of(self.node_of(peer)), range);
+            }
+            self.try_complete(write);
+        }
+        self.settle_flushes();
+    }
+}
+
+/// Retirement.
+impl Resource {
+    /// Retires what can be retired, and submits the writes that waited for that. Called in each pass.
+    pub(super) fn settle_pending_writes(&mut self, volume: VolumeIndex) {
+        self.retire_writes(volume);
+        while let Some(write) = self.copies.volumes[volume].writes.waiting.front().copied()
+            && self.copies.volumes[volume].writes.has_room_for(self.requests.writes[write].range)
+        {
+            self.copies.volumes[volume].writes.waiting.pop_front();
+            self.mirror_write(write);
+        }
+        if self.copies.volumes[volume].writes.exceeds_quarters(2) {
+            self.free_extents(volume);
+        }
+    }
+
+    /// Asks the copies for confirmations, and gives up asynchronous ones before they would delay a write. The last quarter
+    /// of the smallest log has room for any one write.
+    fn free_extents(&mut self, volume: VolumeIndex) {
+        for peer in self.peers.indices() {
+            if !self.peers[peer].log.awaits_confirmation() {
+                self.close_epoch(peer);
+            }
+        }
+        let pending = &self.copies.volumes[volume].writes;
+        let Some(oldest) = pending.keys().next().filter(|_| pending.exceeds_quarters(3)) else { return };
+        let Write { epoch, .. } = self.requests.writes[oldest];
+        let unconfirmed = self.peers.indices().filter(|peer| epoch[*peer].is_some());
+        if self.requests.writes[oldest].is_completed() && !unconfirmed.clone().any(|peer| self.is_awaited(peer)) {
+            unconfirmed.for_each(|peer| self.close_congested_session(peer));
+        }
+    }
+
+    fn retire_writes(&mut self, volume: VolumeIndex) {
+        while let Some(lacking) = self.lacking_oldest_write(volume) {
+            let first = self.copies.volumes[volume].writes.front;
+            while self.lacking_oldest_write(volume) == Some(lacking) {
+                self.remove_oldest_write(volume);
+            }
+            self.send_retire(volume, first..self.copies.volumes[volume].writes.front, lacking);
+            // A write may wait for a slot of the local activity log.
+            self.out.needs_another_pass = true;
+        }
+    }
+
+    /// The copies that lack the oldest pending write, if it can be retired.
+    fn lacking_oldest_write(&self, volume: VolumeIndex) -> Option<NodeSet> {
+        let write = &self.requests.writes[self.copies.volumes[volume].writes.keys().next()?];
+        if !write.may_retire(self.peers.len()) {
+            return None;
+        }
+        let written =
+            self.peers.indices().filter(|peer| write.net[*peer] == Net::Written).map(|peer| self.node_of(peer));
+        let members = &self.copies.members;
+        let copies = if Mutant::RetireIgnoresUncountedCopy.active() {
+            members.others & members.required
+        } else {
+            members.others
+        };
+        Some(copies - written.collect())
+    }
+
+    fn remove_oldest_write(&mut self, volume: VolumeIndex) {
+        let pending = &mut self.copies.volumes[volume].writes;
+        let Write { range, pin, .. } = self.requests.writes.remove(pending.queue[0]);
+        pending.pop(range);
+        if let Some(incarnation) = pin {
+            self.unpin_extents(volume, incarnation, range);
+        }
+    }
+
+    /// Sends `Retire` for the writes with these numbers to each copy that has received some of them.
+    fn send_retire(&mut self, volume: VolumeIndex, numbers: Range<u64>, lacking: NodeSet) {
+        for peer in self.peers.indices() {
+            let Some(session) = self.session(volume, peer) else { continue };
+            let count = session.first_write.map_or(0, |first| numbers.end.saturating_sub(first.max(numbers.start)));
+            if session.stage == Stage::Synchronized && lacking.contains(self.node_of(peer)) {
+                // Its resync has copied these writes since, so the marks that the others set now are not needed.
+                self.schedule_clear_bits(volume, NodeSet::of(self.node_of(peer)));
+            }
+            if count > 0 {
+                self.send_copy_message(volume, peer, CopyMessage::Retire { count: count as u32, lacking: lacking.0 });
+            }
+        }
+    }
+}
