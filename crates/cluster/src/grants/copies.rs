@@ -273,6 +273,9 @@ impl CopyRecord {
         record.set_holder(grantee);
         record.forced.push(ForcedGrant { epoch: record.epoch, node: grantee.node.clone(), lost: lost.clone() });
         self.number += 1;
+        // The forced disk may be smaller. A copy that is cut back to its size loses its marks there, so the copies that are
+        // absent must count their marks for that disk as marks for all.
+        self.merge_number = self.number;
         (self.set.site, self.is_minimum_waived) = (site, true);
         self.unsynced.remove(&grantee.node);
         Ok(())

@@ -116,6 +116,7 @@ fn entries_of_the_two_copy_rules_are_refused() {
 fn force_keeps_the_base_and_moves_the_site() {
     let mut sample = held_by_a("a b | c", 2, "a b");
     sample.force_to("c").unwrap();
+    assert_eq!(sample.copies().merge_number, sample.copies().number, "every copy merges its slots");
     let (record, copies) = (sample.record(), sample.copies());
     assert_eq!((sample.in_sync().as_str(), copies.set.site, copies.number), ("c", 1, 2));
     assert_eq!(
