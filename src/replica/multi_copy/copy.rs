@@ -147,9 +147,10 @@ impl Resource {
     /// True if the local disk is still the one whose `Status` the Primary has examined.
     fn fits_terms(&self, volume: VolumeIndex, terms: SessionTerms) -> bool {
         let state = &self.volumes[volume];
+        let is_trusted = terms.is_compared && !terms.is_full && !Mutant::IgnoreUncomparedBitmap.active();
         self.own_generation(volume) == Some(terms.expected_generation)
             && state.disk.as_ref().is_some_and(|disk| disk.capacity() >= terms.sectors)
-            && (!terms.is_required || is_consistent(state.disk_state))
+            && (is_consistent(state.disk_state) || !terms.is_required && !is_trusted)
             && (terms.is_full || self.copies.volumes[volume].invalidations.is_empty())
     }
 

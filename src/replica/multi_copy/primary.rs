@@ -235,8 +235,12 @@ impl Resource {
         let state = &self.copies.volumes[volume];
         // Until then the copy's own marks may be the only record of a write that it has and the source lacks.
         let is_retired = state.writes.is_retired_before(self.copies.peers[peer].volumes[volume].ended_at);
-        let is_compared =
-            state.comparisons.compared.contains(node) && (is_retired || Mutant::TrustCopyBeforeRetire.active());
+        // An Inconsistent disk may have been damaged since, which only its own bitmap shows.
+        let is_intact =
+            is_full || self.copies.peers[peer].volumes[volume].status.is_some_and(|it| is_consistent(it.disk));
+        let is_compared = state.comparisons.compared.contains(node)
+            && is_intact
+            && (is_retired || Mutant::TrustCopyBeforeRetire.active());
         let terms = SessionTerms {
             epoch,
             expected_generation,
