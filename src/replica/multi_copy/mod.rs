@@ -54,6 +54,9 @@ mod verify;
 mod view;
 mod writes;
 
+#[cfg(test)]
+mod tests;
+
 use super::Resource;
 use super::action::Action;
 use super::index::PEER_SLOTS;
