@@ -16,6 +16,7 @@
 //! checkpoints, history, zones    checks of checkpoints and of the clients' history
 //! crash_image                    a disk's state after a power loss
 //! cluster                        the same pair under the cluster manager
+//! multi_copy                     separate: two to six hosts under the multi-copy rules and the cluster manager
 //! protocol                       separate: explores every order of steps in a small model of the generations
 //! ```
 //!
@@ -38,6 +39,7 @@ mod inspect;
 mod invariants;
 mod known_failures;
 mod links;
+mod multi_copy;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod nbd;

@@ -28,7 +28,7 @@ mod fencing;
 mod invariants;
 mod operator;
 mod process;
-mod raft;
+pub(crate) mod raft;
 mod replacement;
 mod replica;
 pub(crate) mod runner;

@@ -1,0 +1,213 @@
+//! The committed log, and the checks of its entries: C1 and C8 of `docs/dev/grants.md`, M1 and M2.
+//!
+//! This log reaches up to the highest entry that any member has committed, which may be more than a given member knows.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use shimai::cluster::catalog::{Edit, GrantChange};
+use shimai::cluster::grants::{CopyRecord, GrantEntry, Record};
+use shimai::cluster::history::Report;
+use shimai::cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
+use shimai::cluster::status::Timestamp;
+use shimai::model::copies::CopyGenerations;
+
+use super::disks::base_generation;
+use super::operator::Desired;
+use super::profile::{Origin, Profile};
+use super::simulation::{HostId, NAMES, RESOURCE, Simulation, host_of};
+use crate::cluster::raft::{LogEntry, Payload, Raft, Store};
+
+#[derive(Default)]
+pub(super) struct Log {
+    entries: Vec<Rc<LogEntry>>,
+    /// The state after each entry, and whether the entry changed it. Members share these states, because applying
+    /// depends only on the log.
+    states: Vec<(Arc<ClusterState>, bool)>,
+    /// The in-sync set in the last state.
+    pub(super) members: Vec<HostId>,
+    /// The generations in the last state, once the resource follows the multi-copy rules.
+    pub(super) generations: Option<CopyGenerations>,
+}
+
+/// The entry that applies `changes` to the resource's grant record, as the catalog would.
+pub(super) fn grant_changes(state: &ClusterState, changes: impl IntoIterator<Item = GrantChange>) -> Entry {
+    let mut edit = Edit::new(state, Timestamp(0), 1);
+    changes.into_iter().for_each(|change| edit.change_grant(RESOURCE, change));
+    edit.into_entry(state.catalog().version + 1, NAMES[0]).expect("the edit changes a grant record")
+}
+
+impl Log {
+    /// Creates the log of a founded and configured cluster.
+    pub(super) fn new(profile: &Profile, desired: Desired) -> Self {
+        let mut log = Self::default();
+        log.append(Payload::Voters((0..profile.hosts).collect()));
+        log.append(Payload::Command(Entry::Found { name: "demo".into(), charter: Charter { number: 1, random: 1 } }));
+        let has_arbiter = profile.set.hosts.len() == 2 && !desired.has_spare;
+        for (host, node) in NAMES[..profile.hosts].iter().enumerate() {
+            let kind = if has_arbiter && host == 2 { MemberKind::Arbiter } else { MemberKind::Node };
+            let (addresses, fingerprint) = (Vec::new(), String::new());
+            let member = Member { number: host as u64 + 1, kind, addresses, fingerprint, incarnation: None };
+            log.append(Payload::Command(Entry::Admit { node: (*node).into(), member }));
+        }
+        let nodes = profile.set.copies().filter(|(_, it)| it.site == 0).map(|(node, _)| node.to_owned()).collect();
+        let seed = GrantChange::Seed { nodes, generation: base_generation(profile) };
+        let set_copies = GrantChange::SetCopies { set: profile.set.clone() };
+        let changes = match profile.origin {
+            Origin::Seeded => vec![seed, set_copies],
+            Origin::Blank => vec![GrantChange::Clear, set_copies],
+            Origin::Pair => vec![seed],
+        };
+        log.append(Payload::Command(grant_changes(log.state(), changes)));
+        log.append(Payload::Command(desired.entry(log.state())));
+        log.refresh();
+        log
+    }
+
+    fn append(&mut self, payload: Payload) {
+        self.apply(Rc::new(LogEntry { by: LeaderId::default(), payload }));
+    }
+
+    fn apply(&mut self, slot: Rc<LogEntry>) -> bool {
+        let mut state = self.states.last().map(|(state, _)| Arc::clone(state)).unwrap_or_default();
+        let is_change = match &slot.payload {
+            Payload::Command(entry) => Arc::make_mut(&mut state).apply(slot.by, entry).is_ok(),
+            Payload::Blank | Payload::Voters(_) => false,
+        };
+        self.entries.push(slot);
+        self.states.push((state, is_change));
+        is_change
+    }
+
+    fn refresh(&mut self) {
+        self.members = self.record().counted.keys().map(|node| host_of(node)).collect();
+        self.generations = self.copies().map(|copies| copies.generations(self.record()));
+    }
+
+    /// The store of a member that has the whole log.
+    pub(super) fn store(&self) -> Store {
+        Store { log: self.entries.clone(), committed: self.len(), epoch: self.state().charter, ..Store::default() }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn state(&self) -> &Arc<ClusterState> {
+        &self.states.last().expect("the log has an initial state").0
+    }
+
+    pub(super) fn after(&self, index: usize) -> (Arc<ClusterState>, bool) {
+        self.states[index].clone()
+    }
+
+    pub(super) fn record(&self) -> &Record {
+        record_in(self.state())
+    }
+
+    pub(super) fn copies(&self) -> Option<&CopyRecord> {
+        self.state().grants.copies(RESOURCE)
+    }
+
+    pub(super) fn holder(&self) -> Option<HostId> {
+        self.record().holder.as_ref().map(|holder| host_of(&holder.node))
+    }
+}
+
+fn record_in(state: &ClusterState) -> &Record {
+    state.grants.record(RESOURCE).expect("the first log has a grant record")
+}
+
+impl Simulation {
+    /// Extends the log with a member's newly committed entries, and checks them.
+    pub(super) fn on_committed(&mut self, raft: &Raft) {
+        while self.log.len() < raft.committed {
+            let (slot, before) = (&raft.store.log[self.log.len()], Arc::clone(self.log.state()));
+            let (true, Payload::Command(entry)) = (self.log.apply(Rc::clone(slot)), &slot.payload) else { continue };
+            self.note(|| format!("LOG {}", describe_entry(entry)));
+            if record_in(&before).version != self.log.record().version {
+                self.log.refresh();
+                self.on_record_changed(&before, entry);
+            }
+        }
+    }
+
+    fn on_record_changed(&mut self, before: &ClusterState, entry: &Entry) {
+        let state = Arc::clone(self.log.state());
+        let (old, new) = (record_in(before), record_in(&state));
+        let number = self.log.copies().map(|copies| copies.number);
+        self.note(|| format!("RECORD epoch {} number {number:?} in sync {:?}", new.epoch, new.counted.keys()));
+        match entry {
+            Entry::Grant { entry: GrantEntry::Grant { grantee, .. }, .. } => self.check_grant(old, &grantee.node),
+            Entry::Grant { entry: GrantEntry::Force { grantee, .. }, .. } => {
+                self.check_lease_has_expired(old);
+                self.on_forced(host_of(&grantee.node));
+            }
+            Entry::Grant { entry: GrantEntry::Drop { node, .. }, .. } if old.counted.contains_key(node) => {
+                self.check_drop(before, node);
+            }
+            Entry::Grant { entry: GrantEntry::Count { replica, .. }, .. } => {
+                self.count("copies added to the in-sync set");
+                self.hosts[host_of(&replica.node)].excuses.on_counted(replica.incarnation.counter);
+            }
+            _ => {}
+        }
+        let merge_number = |state: &ClusterState| state.grants.copies(RESOURCE).map_or(0, |it| it.merge_number);
+        if merge_number(&state) > merge_number(before) {
+            self.count("slot merges");
+        }
+        self.check_members();
+        self.maybe_trigger_fault(150);
+    }
+
+    /// C8: only a member of the in-sync set or a diskless host gets a grant, and epochs grow by one.
+    fn check_grant(&mut self, before: &Record, node: &str) {
+        self.count(if before.holder.is_some() { "failovers" } else { "grants after a release" });
+        self.check_lease_has_expired(before);
+        let is_diskless = self.log.copies().and_then(|it| it.set.hosts.get(node)).is_some_and(|it| it.is_diskless);
+        if !before.counted.contains_key(node) && !is_diskless {
+            self.fail("C8", format_args!("{node} is granted the resource outside the in-sync set"));
+        }
+        if self.log.record().epoch != before.epoch + 1 {
+            self.fail("C8", format_args!("a grant does not directly follow grant {}", before.epoch));
+        }
+    }
+
+    /// C1: no grant is committed while the previous holder's lease is valid.
+    fn check_lease_has_expired(&mut self, before: &Record) {
+        let Some(host) = before.holder.as_ref().map(|holder| host_of(&holder.node)) else { return };
+        let permit = self.hosts[host].replica.as_ref().and_then(|replica| replica.permit.as_ref());
+        let is_valid = permit.is_some_and(|it| it.epoch == before.epoch && self.clock(host) < it.ends);
+        if is_valid && self.log.holder() != Some(host) {
+            self.fail("C1", format_args!("{} is replaced while its lease is valid", NAMES[host]));
+        }
+    }
+
+    /// M1: no `Drop` goes below the minimum, unless that copy has lost its data. M2: while nothing fails, a copy is
+    /// dropped only if it leaves and its replacement is in the in-sync set.
+    fn check_drop(&mut self, before: &ClusterState, node: &str) {
+        let (Some(copies), Some(holder)) = (before.grants.copies(RESOURCE), self.log.holder()) else { return };
+        self.count("copies dropped from the in-sync set");
+        let site = copies.set.site_of(NAMES[holder]).expect("the holder is a host of the resource");
+        let minimum = if copies.is_minimum_waived { 1 } else { copies.set.minimum(site) };
+        if self.log.members.len() < minimum && !self.hosts[host_of(node)].excuses.has_lost_disk {
+            self.fail("M1", format_args!("dropping {node} leaves fewer than {minimum} copies"));
+        }
+        let entry = &copies.set.hosts[node];
+        let is_replaced = entry.replaced_by.as_ref().is_some_and(|new| record_in(before).counted.contains_key(new));
+        if self.profile.is_fault_free() && !entry.is_leaving && !is_replaced {
+            self.fail("M2", format_args!("{node} is dropped although it is healthy and has no replacement"));
+        }
+    }
+}
+
+fn describe_entry(entry: &Entry) -> String {
+    match entry {
+        Entry::Configure { revision, .. } => revision.sentence.clone(),
+        Entry::Report(Report::Operation { node, record, .. }) => {
+            format!("{} {:?} on {node}: {} for {}", record.operation, record.interval, record.code, record.expected)
+        }
+        Entry::Grant { entry, .. } => format!("{entry:X?}"),
+        _ => format!("{entry:?}"),
+    }
+}

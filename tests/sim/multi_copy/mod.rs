@@ -1,0 +1,33 @@
+//! Seeded simulation of a resource under the multi-copy rules. Each host runs the production controller on the model
+//! Raft log, and the production replica on simulated disks and connections.
+//!
+//! ```text
+//! runner                seeds, tests and reports
+//! profile               the parameters of a run, drawn from its seed
+//! simulation            event queue and hosts
+//! log                   the committed log, and the checks of its entries
+//! daemon, replica       the two state machines of a host, and their I/O
+//! disks, network        backing devices and replication connections
+//! clients, ledger       applications, and what was promised to them
+//! invariants            R1 to R5 of `docs/dev/multi-copy.md`
+//! faults, operator      injected faults and admin commands
+//! changes               adding, removing and replacing copies
+//! ```
+//!
+//! `SHIMAI_COPIES_SEEDS=n` runs `n` seeds from `SHIMAI_SIM_BASE`. `SHIMAI_COPIES_SEED=n` runs one and prints its
+//! timeline.
+
+mod changes;
+mod clients;
+mod daemon;
+mod disks;
+mod faults;
+mod invariants;
+mod ledger;
+mod log;
+mod network;
+mod operator;
+pub(crate) mod profile;
+mod replica;
+pub(crate) mod runner;
+mod simulation;

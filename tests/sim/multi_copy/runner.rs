@@ -1,0 +1,177 @@
+//! Runs multi-copy simulations from startup through faults to recovery, for one seed or many.
+
+use std::collections::BTreeMap;
+
+use super::profile::{Origin, Profile};
+use super::simulation::{Scheduled, Simulation};
+use crate::profile::{MILLISECOND, SECOND};
+use crate::runner::{Outcome, Totals, catch_panic, cpu_seconds, env_number, run_each};
+
+/// The number of seeds that each test runs unless `SHIMAI_COPIES_SEEDS` is set.
+const SEEDS: u64 = if cfg!(debug_assertions) { 20 } else { 700 };
+/// The time limit for recovery. It allows for several consecutive agent timeouts.
+const RECOVERY_TIMEOUT: u64 = 90 * SECOND;
+const POLL_INTERVAL: u64 = 100 * MILLISECOND;
+/// The number of failures after which a test stops.
+const FAILURES_MAX: usize = 100;
+
+pub(crate) fn run(profile: Profile, verbose: bool) -> Outcome {
+    let mut sim = Simulation::new(profile, verbose);
+    let panic = catch_panic(|| run_phases(&mut sim));
+    Outcome {
+        failure: sim.failure.or(panic),
+        hash: sim.hash,
+        events: sim.events,
+        virtual_time: sim.now,
+        counts: sim.counts.into_iter().map(|(what, count)| (what.to_owned(), count)).collect(),
+        timeline: sim.timeline.unwrap_or_default(),
+    }
+}
+
+fn run_phases(sim: &mut Simulation) {
+    (0..sim.hosts.len()).for_each(|host| sim.start(host));
+    sim.after(0, Scheduled::Operator);
+    sim.after(0, Scheduled::Burst);
+    // In some runs the faults meet the first start.
+    let waits = sim.profile.origin == Origin::Pair || sim.profile.latency_limit.is_some() || sim.rng.chance(900);
+    if waits {
+        run_until_serving(sim);
+    }
+    if sim.profile.origin == Origin::Pair {
+        sim.count("pairs converted");
+        run_until(sim, |sim| (!sim.continue_conversion()).then_some("the pair is not converted"));
+        run_until_serving(sim);
+        sim.begin_addition(None);
+    }
+    sim.begin_faults();
+    sim.run(sim.profile.horizon);
+    sim.end_faults();
+    sim.run(sim.faults.busy_until.saturating_sub(sim.now));
+    run_until_serving(sim);
+    sim.clients.are_stopped = true;
+    run_until(sim, |sim| sim.recovery_blocker().or_else(|| sim.unfinished_work()));
+    sim.check_copies_are_equal();
+    if sim.profile.ends_with_corruption && sim.failure.is_none() {
+        // A delayed message could still move the role.
+        sim.run(2 * SECOND);
+        run_until(sim, |sim| sim.recovery_blocker().or_else(|| sim.unfinished_work()));
+        sim.corrupt_and_repair();
+    }
+}
+
+/// Runs until the resource has recovered, and has answered a request from after this call.
+fn run_until_serving(sim: &mut Simulation) {
+    let since = Some(sim.now);
+    run_until(sim, |sim| {
+        sim.recovery_blocker().or_else(|| {
+            (sim.clients.last_success < since).then(|| {
+                sim.send_requests(1);
+                "no request succeeds"
+            })
+        })
+    });
+}
+
+/// Runs until `blocker` finds no reason to wait. R5 is violated if that takes too long.
+fn run_until(sim: &mut Simulation, blocker: impl Fn(&mut Simulation) -> Option<&'static str>) {
+    let deadline = sim.now + RECOVERY_TIMEOUT;
+    while sim.failure.is_none()
+        && let Some(what) = blocker(sim)
+    {
+        if sim.now > deadline {
+            sim.fail("R5", format_args!("{what}: {}", sim.describe()));
+        }
+        sim.run(POLL_INTERVAL);
+    }
+}
+
+/// Prints each distinct failure with its seeds. Failures are alike if they differ only in numbers and host names.
+fn print_failures(totals: &Totals) {
+    let mut kinds: BTreeMap<String, (Vec<u64>, &str)> = BTreeMap::new();
+    for (seed, failure) in &totals.failures {
+        let what = if failure.invariant == "R5" { failure.what.split(':').next().unwrap_or("") } else { &failure.what };
+        let what = super::simulation::NAMES.iter().fold(what.to_owned(), |text, name| text.replace(name, "HOST"));
+        let kind = format!("{}: {}", failure.invariant, what.replace(|it: char| it.is_ascii_digit(), ""));
+        kinds.entry(kind).or_insert((Vec::new(), &failure.what)).0.push(*seed);
+    }
+    for (kind, (seeds, what)) in kinds {
+        let invariant = kind.split(':').next().unwrap_or("");
+        println!("KIND {invariant} in {} seeds {:?}: {what}", seeds.len(), &seeds[..seeds.len().min(8)]);
+    }
+}
+
+/// Runs as many seeds as the environment requests. Each of `coverage` must be counted that often per 1000 seeds.
+fn run_seeds(test: &str, generate: fn(u64) -> Profile, coverage: &[(&str, u64)]) {
+    if let Some(seed) = env_number("SHIMAI_COPIES_SEED") {
+        let outcome = run(generate(seed), true);
+        outcome.timeline.iter().for_each(|line| println!("{line}"));
+        println!("{:?}", generate(seed));
+        return assert!(outcome.failure.is_none(), "seed {seed}: {:?}", outcome.failure);
+    }
+    let (base, seeds) =
+        (env_number("SHIMAI_SIM_BASE").unwrap_or(1), env_number("SHIMAI_COPIES_SEEDS").unwrap_or(SEEDS));
+    let before = cpu_seconds();
+    let totals = run_each(base, seeds, |seed| run(generate(seed), false), FAILURES_MAX);
+    totals.report(cpu_seconds() - before);
+    print_failures(&totals);
+    if let Some((seed, _)) = totals.failures.first() {
+        panic!("for the timeline: SHIMAI_COPIES_SEED={seed} cargo test --release --test sim {test} -- --nocapture");
+    }
+    // With few seeds, a rare event may not occur.
+    for (what, per_mille) in coverage.iter().filter(|_| totals.seeds >= 500) {
+        let count = totals.count(what);
+        assert!(count * 1000 >= totals.seeds * per_mille, "only {count} {what} in {} runs", totals.seeds);
+    }
+}
+
+#[test]
+fn invariants_hold_with_synchronous_copies() {
+    let coverage = [
+        ("requests answered", 10_000),
+        ("failovers", 200),
+        ("catch-ups", 2000),
+        ("returns by bitmap", 200),
+        ("slot merges", 5),
+        ("faults during another fault", 1000),
+        ("faults triggered by a change of state", 500),
+        ("forced promotions", 50),
+        ("disks swapped", 30),
+        ("blocks repaired", 30),
+    ];
+    run_seeds("with_synchronous_copies", Profile::synchronous, &coverage);
+}
+
+#[test]
+fn invariants_hold_while_copies_are_added_and_removed() {
+    let coverage = [
+        ("copies added", 100),
+        ("copies removed", 100),
+        ("copies replaced", 100),
+        ("resize commands", 100),
+        ("pairs converted", 50),
+    ];
+    run_seeds("added_and_removed", Profile::changing, &coverage);
+}
+
+#[test]
+fn invariants_hold_with_asynchronous_copies() {
+    run_seeds("with_asynchronous_copies", Profile::two_sites, &[("changes of site", 300), ("forced promotions", 100)]);
+}
+
+#[test]
+fn invariants_hold_with_a_diskless_primary() {
+    run_seeds("with_a_diskless_primary", Profile::diskless, &[("diskless Primaries", 700), ("failovers", 200)]);
+}
+
+#[test]
+fn invariants_hold_with_any_mix_of_copies() {
+    run_seeds("any_mix_of_copies", Profile::mixed, &[("requests answered", 10_000)]);
+}
+
+#[test]
+fn multi_copy_simulation_is_deterministic() {
+    for seed in 1..=SEEDS / 10 {
+        let [first, second] = [0, 1].map(|_| run(Profile::mixed(seed), false));
+        assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");
+    }
+}

@@ -1,0 +1,286 @@
+//! The state of a run: one event queue in true time, and hosts with their own clocks.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::fmt::Display;
+
+use shimai::cluster::state::Incarnation;
+use shimai::cluster::status::Timestamp;
+use shimai::model::copies::CopySet;
+use shimai::model::time::Instant;
+
+use super::clients::Clients;
+use super::daemon::{Daemon, DaemonInput};
+use super::disks::Storage;
+use super::faults::{Faults, Repair};
+use super::invariants::Excuses;
+use super::ledger::Ledger;
+use super::log::Log;
+use super::network::{Network, NetworkEvent};
+use super::operator::Operator;
+use super::profile::Profile;
+use super::replica::{Replica, ReplicaInput};
+use crate::clock::Clock;
+use crate::cluster::raft::Store;
+use crate::profile::SECOND;
+use crate::rng::{Rng, mix};
+use crate::simulation::Failure;
+
+/// An index into `NAMES`.
+pub(super) type HostId = usize;
+
+pub(super) const NAMES: [&str; 6] = ["alice", "bob", "carol", "dave", "erin", "frank"];
+pub(super) const RESOURCE: &str = "data";
+/// More events in one run indicate a livelock.
+const EVENTS_MAX: u64 = 1_000_000;
+
+pub(super) fn host_of(node: &str) -> HostId {
+    NAMES.iter().position(|name| *name == node).expect("the node is a member")
+}
+
+/// An input to one of the two threads of a daemon.
+#[derive(Debug)]
+pub(super) enum Input {
+    Daemon(DaemonInput),
+    Replica(ReplicaInput),
+}
+
+#[derive(Debug)]
+pub(super) enum Scheduled {
+    /// An input for incarnation `start` of a host's daemon, or for any if that is `None`.
+    Input {
+        host: HostId,
+        start: Option<u64>,
+        input: Input,
+    },
+    DiskEnds {
+        host: HostId,
+        device: usize,
+        number: u64,
+    },
+    Network(NetworkEvent),
+    Burst,
+    Operator,
+    TimedFault,
+    Repair(Repair),
+}
+
+pub(super) struct Host {
+    pub(super) clock: Clock,
+    pub(super) daemon: Option<Box<Daemon>>,
+    pub(super) replica: Option<Box<Replica>>,
+    /// The inputs that wait while the daemon is paused, or `None` if it runs.
+    backlog: Option<Vec<Input>>,
+    pub(super) store: Store,
+    pub(super) starts: u64,
+    /// True if an agent has been called since power-on.
+    pub(super) has_run_agent: bool,
+    /// The hosts in this host's definition of the resource, which follows the log with a delay.
+    pub(super) definition: CopySet,
+    pub(super) storage: Storage,
+    pub(super) excuses: Excuses,
+}
+
+pub(super) struct Simulation {
+    pub(super) profile: Profile,
+    pub(super) now: u64,
+    /// The time, sequence number and slot of each scheduled event. The events are large, so they stay in `slots`.
+    queue: BinaryHeap<Reverse<(u64, u32, u32)>>,
+    slots: Vec<Option<Scheduled>>,
+    free_slots: Vec<u32>,
+    sequence: u32,
+    pub(super) rng: Rng,
+    pub(super) hosts: Vec<Host>,
+    pub(super) log: Log,
+    pub(super) network: Network,
+    /// By sender and receiver: the time until which control messages are lost.
+    pub(super) control_cut_until: [[u64; NAMES.len()]; NAMES.len()],
+    pub(super) clients: Clients,
+    pub(super) ledger: Ledger,
+    pub(super) faults: Faults,
+    pub(super) operator: Operator,
+    pub(super) failure: Option<Failure>,
+    pub(super) events: u64,
+    pub(super) hash: u64,
+    pub(super) counts: BTreeMap<&'static str, u64>,
+    /// The timeline, if the run is verbose.
+    pub(super) timeline: Option<Vec<String>>,
+}
+
+impl Simulation {
+    pub(super) fn new(profile: Profile, verbose: bool) -> Self {
+        let mut rng = Rng::new(profile.seed);
+        let operator = Operator::new(&profile);
+        let log = Log::new(&profile, operator.desired);
+        let host = |host| Host {
+            clock: Clock::new(rng.within(900, 1100), rng.within(SECOND, 1000 * SECOND)),
+            daemon: None,
+            replica: None,
+            backlog: None,
+            store: log.store(),
+            starts: 0,
+            has_run_agent: false,
+            definition: profile.set.clone(),
+            storage: Storage::initial(&profile, host),
+            excuses: Excuses::default(),
+        };
+        Self {
+            hosts: (0..profile.hosts).map(host).collect(),
+            now: 0,
+            queue: BinaryHeap::new(),
+            slots: Vec::new(),
+            free_slots: Vec::new(),
+            sequence: 0,
+            rng,
+            log,
+            network: Network::default(),
+            control_cut_until: Default::default(),
+            clients: Clients::default(),
+            ledger: Ledger::new(&profile),
+            faults: Faults::default(),
+            operator,
+            failure: None,
+            events: 0,
+            hash: profile.seed,
+            counts: BTreeMap::new(),
+            timeline: verbose.then(Vec::new),
+            profile,
+        }
+    }
+
+    /// Runs for `duration`, or until an invariant is violated.
+    pub(super) fn run(&mut self, duration: u64) {
+        let end = self.now + duration;
+        while self.failure.is_none() {
+            let Some(&Reverse((at, _, slot))) = self.queue.peek().filter(|Reverse((at, ..))| *at < end) else {
+                self.now = end;
+                return;
+            };
+            self.queue.pop();
+            self.free_slots.push(slot);
+            (self.now, self.events, self.hash) = (at, self.events + 1, mix(self.hash ^ at));
+            let event = self.slots[slot as usize].take().expect("a queued slot has an event");
+            self.dispatch(event);
+            self.count_down_to_fault();
+            if self.events > EVENTS_MAX {
+                self.fail("livelock", format_args!("{EVENTS_MAX} events: {}", self.describe()));
+            }
+        }
+    }
+
+    fn dispatch(&mut self, event: Scheduled) {
+        match event {
+            Scheduled::Input { host, start, .. } if start.is_some_and(|start| start != self.hosts[host].starts) => {}
+            Scheduled::Input { host, input, .. } => self.deliver(host, input),
+            Scheduled::DiskEnds { host, device, number } => self.on_disk_end(host, device, number),
+            Scheduled::Network(event) => self.on_network_event(event),
+            Scheduled::Burst => self.on_burst(),
+            Scheduled::Operator => self.run_operator(),
+            Scheduled::TimedFault => self.arm_fault(),
+            Scheduled::Repair(repair) => self.repair(repair),
+        }
+    }
+
+    pub(super) fn after(&mut self, delay: u64, event: Scheduled) {
+        let slot = self.free_slots.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() as u32 - 1
+        });
+        self.slots[slot as usize] = Some(event);
+        self.sequence += 1;
+        self.queue.push(Reverse((self.now + delay, self.sequence, slot)));
+    }
+
+    /// Sends an input to the incarnation of the daemon that runs on `host` now.
+    pub(super) fn send_input(&mut self, host: HostId, delay: u64, input: Input) {
+        self.after(delay, Scheduled::Input { host, start: Some(self.hosts[host].starts), input });
+    }
+
+    pub(super) fn deliver(&mut self, host: HostId, input: Input) {
+        if let Some(backlog) = &mut self.hosts[host].backlog {
+            return backlog.push(input);
+        }
+        match input {
+            Input::Replica(input) => self.on_replica_input(host, input),
+            Input::Daemon(input) => {
+                if let Some(mut daemon) = self.hosts[host].daemon.take() {
+                    daemon.handle(self, input);
+                    self.hosts[host].daemon = Some(daemon);
+                }
+            }
+        }
+    }
+
+    /// Returns an extra delay of up to `longest` for one in `one_of` calls while faults are injected, and otherwise 0.
+    pub(super) fn random_delay(&mut self, one_of: u64, longest: u64) -> u64 {
+        let is_slow = self.faults.is_active && self.profile.has_delays && self.rng.below(one_of) == 0;
+        if is_slow { self.rng.spread(longest / 200, longest) } else { 0 }
+    }
+
+    pub(super) fn note(&mut self, line: impl FnOnce() -> String) {
+        if let Some(timeline) = &mut self.timeline {
+            timeline.push(format!("{:>3}.{:06} {}", self.now / SECOND, self.now % SECOND / 1000, line()));
+        }
+    }
+
+    pub(super) fn fail(&mut self, invariant: &'static str, what: impl Display) {
+        if self.failure.is_none() {
+            self.note(|| format!("BROKEN {invariant}: {what}"));
+            self.failure = Some(Failure { invariant, what: what.to_string() });
+        }
+    }
+
+    pub(super) fn count(&mut self, what: &'static str) {
+        *self.counts.entry(what).or_default() += 1;
+    }
+
+    pub(super) fn clock(&self, host: HostId) -> Instant {
+        self.hosts[host].clock.read(self.now)
+    }
+
+    pub(super) fn date(&self) -> Timestamp {
+        Timestamp(1_800_000_000 + self.now / SECOND)
+    }
+
+    pub(super) fn is_paused(&self, host: HostId) -> bool {
+        self.hosts[host].backlog.is_some()
+    }
+
+    /// Starts a host's daemon, unless it runs.
+    pub(super) fn start(&mut self, host: HostId) {
+        if self.hosts[host].daemon.is_none() {
+            self.hosts[host].starts += 1;
+            let incarnation = Incarnation { counter: self.hosts[host].starts, random: self.rng.next() };
+            self.note(|| format!("{}: daemon {incarnation} starts", NAMES[host]));
+            self.hosts[host].daemon = Some(Box::new(Daemon::start(self, host, incarnation)));
+            self.send_input(host, 0, Input::Daemon(DaemonInput::Tick));
+        }
+    }
+
+    /// Kills a host's daemon. Disk operations in flight continue unless the power is lost.
+    pub(super) fn kill(&mut self, host: HostId, is_power_lost: bool) {
+        self.note(|| format!("{}: {}", NAMES[host], if is_power_lost { "loses power" } else { "is killed" }));
+        if let Some(daemon) = self.hosts[host].daemon.take() {
+            self.hosts[host].store = daemon.raft.store;
+        }
+        self.hosts[host].backlog = None;
+        self.ledger.may_resync_extents |= self.hosts[host].replica.is_some();
+        self.end_replica(host, is_power_lost);
+        if is_power_lost {
+            self.hosts[host].has_run_agent = false;
+            self.lose_power(host);
+        }
+    }
+
+    pub(super) fn pause(&mut self, host: HostId) {
+        if self.hosts[host].daemon.is_some() {
+            self.hosts[host].backlog.get_or_insert_default();
+        }
+    }
+
+    pub(super) fn resume(&mut self, host: HostId) {
+        let Some(backlog) = self.hosts[host].backlog.take() else { return };
+        self.note(|| format!("{} resumes with {} events", NAMES[host], backlog.len()));
+        backlog.into_iter().for_each(|input| self.deliver(host, input));
+    }
+}
