@@ -12,11 +12,12 @@ use shimai::model::mutants::Mutant;
 use shimai::replica::settings::OnIoError;
 
 use crate::cluster::{self, faults::Profile as Cluster};
+use crate::multi_copy;
 use crate::profile::{DiskLatency, FIRST_WITH_EXTENSIONS, Fault, MILLISECOND, Profile, SECOND};
 use crate::runner::{Outcome, env_number, run, run_each};
 
 /// A mutant, its seed budget and the profile generator that finds it.
-type MutantCase<P> = (Mutant, u64, fn(u64) -> P);
+pub(crate) type MutantCase<P> = (Mutant, u64, fn(u64) -> P);
 
 const REPLICA_MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::WriteWithoutActivityRecord, 20, Profile::draw),
@@ -64,6 +65,7 @@ const REPLICA_MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::ResumeAsResyncTarget, 500, crate::device::contested),
     (Mutant::ResumeBeforePromotion, 50, crate::device::contested),
     (Mutant::ResumeWithoutEveryWrite, 5000, crate::device::failing_disks),
+    (Mutant::CopyMessageInPair, 20, Profile::draw),
 ];
 
 /// The mutants of the cluster manager, and of the replica under it.
@@ -277,7 +279,12 @@ fn missed<P>(cases: &[MutantCase<P>], run: fn(P, bool) -> Outcome) -> Vec<u32> {
 
 #[test]
 fn every_mutant_is_found() {
-    let missed = [missed(REPLICA_MUTANTS, run), missed(CLUSTER_MUTANTS, cluster::runner::run)].concat();
+    let missed = [
+        missed(REPLICA_MUTANTS, run),
+        missed(CLUSTER_MUTANTS, cluster::runner::run),
+        missed(multi_copy::mutants::MUTANTS, multi_copy::runner::run),
+    ]
+    .concat();
     assert!(missed.is_empty(), "not as expected: {missed:?}");
 }
 
@@ -295,4 +302,5 @@ fn search_seeds<P>(cases: &[MutantCase<P>], run: fn(P, bool) -> Outcome) {
 fn search_for_one_mutant() {
     search_seeds(REPLICA_MUTANTS, run);
     search_seeds(CLUSTER_MUTANTS, cluster::runner::run);
+    search_seeds(multi_copy::mutants::MUTANTS, multi_copy::runner::run);
 }

@@ -154,6 +154,14 @@ pub(crate) const FULL: &[Step] = &[
         },
     },
     Step {
+        name: "copies",
+        heading: "200,000 simulated clusters with two to five copies (SHIMAI_COPIES_SEEDS, SHIMAI_SIM_BASE)",
+        work: Work::Cargo {
+            arguments: &["test", "--locked", "--release", "--test", "sim", "any_mix_of_copies", "--", "--nocapture"],
+            environment: &[("SHIMAI_COPIES_SEEDS", "200000")],
+        },
+    },
+    Step {
         name: "mutants",
         heading: "mutants that the simulator must find, each within its budget of seeds",
         work: Work::Cargo {

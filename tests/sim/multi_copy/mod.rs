@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! runner                seeds, tests and reports
+//! mutants               deliberate bugs that must be found
 //! profile               the parameters of a run, drawn from its seed
 //! simulation            event queue and hosts
 //! log                   the committed log, and the checks of its entries
@@ -25,6 +26,8 @@ mod faults;
 mod invariants;
 mod ledger;
 mod log;
+#[cfg(feature = "mutants")]
+pub(crate) mod mutants;
 mod network;
 mod operator;
 pub(crate) mod profile;
