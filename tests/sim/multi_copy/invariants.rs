@@ -122,7 +122,7 @@ impl Simulation {
     pub(super) fn on_log_line(&mut self, host: HostId, level: LogLevel, sentence: &str) {
         self.note(|| format!("{}: [{level:?}] {sentence}", NAMES[host]));
         // Every byte on a connection comes from a correct peer.
-        if level >= LogLevel::Warn && sentence.contains("protocol error") {
+        if sentence.contains("-> ProtocolError") || sentence.contains("unexpected or invalid") {
             self.fail("protocol", format_args!("{}: {sentence}", NAMES[host]));
         }
     }

@@ -152,8 +152,8 @@ impl Simulation {
             }
             _ => {}
         }
-        let merge_number = |state: &ClusterState| state.grants.copies(RESOURCE).map_or(0, |it| it.merge_number);
-        if merge_number(&state) > merge_number(before) {
+        let merge_epoch = |state: &ClusterState| state.grants.copies(RESOURCE).map_or(0, |it| it.merge_epoch);
+        if merge_epoch(&state) > merge_epoch(before) {
             self.count("slot merges");
         }
         self.check_members();
