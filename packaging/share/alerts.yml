@@ -14,13 +14,31 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.name }} has {{ $value }} up-to-date copies reachable from {{ $labels.instance }}; run there: shimai why {{ $labels.name }}"
+      - alert: ShimaiCopyOutOfSync
+        expr: shimai_copy_marked_bytes > 0 and on (instance, name) drbd_resource_role{drbd_resource_role="Primary"} == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The copy of {{ $labels.name }} on {{ $labels.copy }} needs a resync; run there: shimai why {{ $labels.name }}"
+      - alert: ShimaiBelowMinimum
+        expr: shimai_copies_quorum == 0
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.name }} has too few copies to acknowledge writes: shimai why {{ $labels.name }}"
+      - alert: ShimaiCopyLag
+        expr: shimai_copy_lag_seconds > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The asynchronous copy of {{ $labels.name }} on {{ $labels.copy }} is {{ $value }} s behind: shimai why {{ $labels.name }}"
       - alert: ShimaiSplitBrain
         expr: shimai_resource_split_brain == 1
         labels: { severity: critical }
         annotations:
           summary: "Both nodes have written to {{ $labels.name }}: shimai split-brain show {{ $labels.name }}"
       - alert: ShimaiCopiesDiffer
-        expr: shimai_verify_differences_bytes > 0
+        expr: shimai_verify_differences_bytes > 0 or shimai_copy_outvoted_bytes > 0
         for: 15s
         labels: { severity: critical }
         annotations:

@@ -11,7 +11,6 @@ use super::client::{ClientError, run_manager_command};
 use crate::config::{
     Config, ConfigError, Files, ResolveError, Resource, SupportedLimits, Unreadable, default_file, lint_foreign,
 };
-use crate::engine::PEERS_MAX;
 use crate::io::{files, interfaces};
 use crate::wire::auth::Hash;
 
@@ -265,7 +264,7 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
 /// Returns the peer limit and the hash algorithms that this version supports.
 pub(super) fn supported_limits() -> SupportedLimits {
     SupportedLimits {
-        peers_max: PEERS_MAX,
+        peers_max: crate::config::MULTI_COPY_PEERS_MAX,
         macs: Hash::ALL.into_iter().filter(|hash| hash.is_cryptographic()).map(Hash::name).collect(),
         digests: Hash::ALL.into_iter().map(Hash::name).collect(),
     }

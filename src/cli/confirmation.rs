@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::administer::print_failure;
 use super::arguments::{Common, Target};
-use super::client::send_request;
+use super::client::{daemon_info, send_request};
 use super::language::translated;
 use crate::control::split_brain::{SplitBrainReport, SplitBrainVolume, size};
 use crate::control::status::{PeerStatus, ResourceStatus, VolumeStatus};
@@ -55,8 +55,14 @@ fn force_losses(common: &Common, target: &Target) -> anyhow::Result<Result<Vec<S
     };
     let reply = QueryReply::query(common, target, Verb::Status)?;
     let now = time_of_day();
+    // Only a managed resource can have more than two copies, unless it is promoted outside the cluster.
+    let may_have_copies = reply.statuses().any(|status| status.is_granted);
+    let copies = if may_have_copies { daemon_info(&common.socket()).copies } else { Default::default() };
     let of_resource = |status: &ResourceStatus| {
-        let report = reports.iter().find(|report| report.name == status.name);
+        if let Some(copies) = copies.get(&status.name) {
+            return Vec::from_iter(crate::watch::copies::force_warning(&status.name, &status.node_name, copies));
+        }
+        let report = reports.iter().find(|report| report.name == status.name && status.peers.len() < 2);
         report.map_or_else(
             || vec![format!("{}: {UNKNOWN_LOSS}", status.name)],
             |report| force_warnings(status, report, now),

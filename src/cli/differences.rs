@@ -24,9 +24,9 @@ pub enum DifferenceCommand {
     Repair {
         /// RESOURCE or RESOURCE/VOLUME
         target: Target,
-        /// The node that has the right data; it may be the Secondary
+        /// The node that has the right data; it may be the Secondary. With more than two copies, the majority decides
         #[arg(long, value_name = "NODE")]
-        from: String,
+        from: Option<String>,
         /// Do not save the overwritten blocks for `split-brain undo`
         #[arg(long)]
         no_undo: bool,
@@ -40,7 +40,7 @@ impl DifferenceCommand {
                 ("differences", target, Options { all: *all, json: *json, ..Options::default() })
             }
             Self::Repair { target, from, no_undo } => {
-                ("repair", target, Options { keep: Some(from.clone()), no_undo: *no_undo, ..Options::default() })
+                ("repair", target, Options { keep: from.clone(), no_undo: *no_undo, ..Options::default() })
             }
         };
         let options = Options { words: vec![word.to_owned()], ..options };

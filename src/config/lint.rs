@@ -3,6 +3,7 @@
 //! Single options are checked where they are written. `relations` checks combinations of options after inheritance. The
 //! caller supplies the product's other limits in [`SupportedLimits`].
 
+mod copies;
 pub(super) mod foreign;
 mod relations;
 
@@ -121,13 +122,6 @@ impl Lints<'_> {
             (Section::Net, "cram-hmac-alg", _) => self.algorithm(line, &self.supported.macs),
             (Section::Net, "verify-alg", _) => self.verify_algorithm(line),
             (Section::Net, "csums-alg" | "data-integrity-alg", _) => self.algorithm(line, &self.supported.digests),
-            (Section::Options, "quorum", value) if value != "off" => {
-                let instead = "use fencing resource-and-stonith and a fence-peer handler instead";
-                self.report(
-                    &line.place,
-                    format!("quorum {value} is not supported, so the resource stays down; {instead}"),
-                );
-            }
             _ if !line.spec.effect && !is_default => {
                 self.report(&line.place, format!("{name} in section {} has no effect yet", section.keyword()));
             }
@@ -237,6 +231,7 @@ impl Lints<'_> {
     /// Reports the problems that each host would have when it brings the resource up.
     fn peers(&mut self, document: &Document, resource: &ResourceConfig) {
         let hosts = resource.hosts.iter().filter(|host| !matches!(host.kind, HostKind::Stacked(_)));
+        let mut is_multi_copy = false;
         for host in hosts {
             let name = match &host.kind {
                 HostKind::On(names) => names.first().cloned().unwrap_or_default(),
@@ -255,9 +250,13 @@ impl Lints<'_> {
                     let message = format!("host {name} of resource {} has no connection: it runs alone", resource.name);
                     self.report(&host.place, message);
                 }
+                Ok(resolved) => is_multi_copy |= resolved.is_multi_copy(),
                 Err(error) if error.is_fault() => return self.report(&resource.place, error.to_string()),
-                _ => {}
+                Err(_) => {}
             }
+        }
+        if is_multi_copy {
+            copies::resource(document, resource, self);
         }
     }
 }

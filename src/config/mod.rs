@@ -11,6 +11,7 @@
 //! The caller supplies file access ([`Files`]) and this host's addresses. This module applies no changes.
 
 mod check;
+mod copies;
 mod dump;
 mod dump_xml;
 mod error;
@@ -36,6 +37,7 @@ mod value;
 
 use core::net::IpAddr;
 
+pub(crate) use copies::MULTI_COPY_PEERS_MAX;
 pub use error::{ConfigError, ConfigErrorKind, Place, ResolveError};
 pub use files::{Files, MemoryFiles, Unreadable, default_file};
 pub use lint::foreign::lint_foreign;
@@ -106,6 +108,11 @@ impl Config {
     /// addresses](Self::at).
     pub fn resolve(&self, name: &str, node: &str) -> Result<Resource, ResolveError> {
         resolve::resource(&self.document, name, node, &self.addresses)
+    }
+
+    /// Returns the copy set of a multi-copy resource, or a message that says why it cannot run.
+    pub(crate) fn copy_set(&self, name: &str) -> Result<crate::model::copies::CopySet, String> {
+        copies::copy_set(&self.document, name)
     }
 
     /// Prints the configuration as `drbdadm dump` would on `node`. The output parses back to the same configuration.

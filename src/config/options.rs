@@ -330,10 +330,11 @@ table! {
             "How long opening the device waits for a promotion.";
         "max-io-depth" number(Unit::One, 4, 4_294_967_295), Some("8000"), Nine, false, []
             "Maximum number of requests in flight; further requests wait.";
-        "quorum" QUORUM, Some("off"), Nine, false, [] "Number of nodes that must be reachable to allow writes.";
-        "on-no-quorum" Kind::Choice(OnNoData::WORDS), Some("suspend-io"), Nine, false, []
+        "quorum" QUORUM, Some("off"), Nine, true, []
+            "Number of nodes that must be reachable to allow writes. Needs the cluster manager.";
+        "on-no-quorum" Kind::Choice(OnNoData::WORDS), Some("suspend-io"), Nine, true, []
             "What happens to a request without quorum.";
-        "quorum-minimum-redundancy" QUORUM, Some("off"), Nine, false, []
+        "quorum-minimum-redundancy" QUORUM, Some("off"), Nine, true, []
             "Number of nodes in the quorum that must have up-to-date data.";
         "on-suspended-primary-outdated" Kind::Choice(OnSuspendedPrimaryOutdated::WORDS), Some("disconnect"), Nine, false, []
             "What happens to a suspended Primary whose peers have continued without it.";
@@ -513,7 +514,7 @@ table! {
         "after-resync-target" HANDLER, None, Both, true, [] "Called after a resync to this node has finished.";
         "before-resync-source" HANDLER, None, Both, true, [] "Called before this node becomes a resync source.";
         "out-of-sync" HANDLER, None, Both, true, [] "Called when online verification finds differences.";
-        "quorum-lost" HANDLER, None, Nine, false, [] "Called when a volume of a Primary loses quorum.";
+        "quorum-lost" HANDLER, None, Nine, true, [] "Called when a volume of a Primary loses quorum.";
         "disconnected" HANDLER, None, Nine, false, [] "Called when a connection is lost.";
     }
 }

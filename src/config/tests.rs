@@ -325,14 +325,14 @@ fn missing_configuration_error_has_no_position() {
 #[test]
 fn lint_names_what_has_no_effect() {
     let config = load_valid(&format!(
-        "resource r {{ net {{ verify-alg sha512; tcp-cork yes; }} handlers {{ split-brain x; quorum-lost x; }} {TWO} }}"
+        "resource r {{ net {{ verify-alg sha512; tcp-cork yes; }} handlers {{ split-brain x; disconnected x; }} {TWO} }}"
     ));
     let lints: Vec<String> = config.lint(None, &supported_limits()).iter().map(ToString::to_string).collect();
     assert_eq!(
         lints,
         [
             "main.conf:1:20: verify-alg sha512 is not supported, so verify cannot start; supported are crc32c, sha1",
-            "main.conf:1:81: handler quorum-lost is not called yet",
+            "main.conf:1:81: handler disconnected is not called yet",
         ]
     );
 }
@@ -368,7 +368,9 @@ fn lint_reports_every_ignored_or_unsupported_setting() {
         ),
         (two("net { data-integrity-alg bar; }"), "data-integrity-alg bar is not supported"),
         (two("net { csums-alg sha1; }"), ""),
-        (two("options { quorum majority; }"), "quorum majority is not supported, so the resource stays down"),
+        (two("options { quorum majority; }"), ""),
+        (two("options { quorum 1; } net { protocol B; }"), "use protocol C, or A for an asynchronous copy"),
+        (two("options { quorum 1; } net { csums-alg sha1; }"), "csums-alg has no effect in r, which has more"),
         (two("options { quorum off; }"), ""),
         (two("startup { become-primary-on both; }"), "become-primary-on both needs allow-two-primaries"),
         (two("startup { become-primary-on carol; }"), "become-primary-on names \"carol\", which is not a host"),

@@ -74,3 +74,10 @@ pub struct VerifyStatus {
     /// Why the verify ended early, or why its findings were dropped.
     pub error: Option<String>,
 }
+
+impl VerifyStatus {
+    /// The amount of data that differs. A block counts once for each copy that is outvoted there.
+    pub(crate) fn differing_kib(&self) -> u64 {
+        self.outvoted_kib.values().sum::<u64>() + self.undecided_kib
+    }
+}

@@ -282,9 +282,22 @@ pub struct SyncStatus {
 }
 
 impl ResourceStatus {
+    /// The peer to show in a format that has room for one: the Primary, or else the peer in the worst state.
+    pub(crate) fn main_peer(&self) -> Option<&PeerStatus> {
+        self.peers.iter().min_by_key(|peer| {
+            let is_resyncing = peer.volumes.iter().any(|volume| volume.replication > ConnectionState::Connected);
+            let disk = peer.volumes.iter().map(|volume| volume.peer_disk).min();
+            (peer.role != Role::Primary, peer.connection >= ConnectionState::Connected, !is_resyncing, disk)
+        })
+    }
+
     /// How much of a volume differs from the peer's copy although both are connected and UpToDate: what a verify has found.
     pub(crate) fn differing_kib(&self, link: &PeerVolumeStatus) -> u64 {
         use ConnectionState as C;
+        if self.peers.len() > 1 {
+            // A verify of several copies marks nothing. These are marks that the Primary has yet to clear.
+            return 0;
+        }
         let is_current = self.volumes.iter().any(|it| it.number == link.number && it.disk == DiskState::UpToDate);
         let is_replicating = matches!(link.replication, C::Connected | C::VerifyS | C::VerifyT);
         if is_current && is_replicating && link.peer_disk == DiskState::UpToDate { link.out_of_sync_kib } else { 0 }

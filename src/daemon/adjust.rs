@@ -16,7 +16,7 @@ use super::running::{RunningResource, volumes};
 use super::server::ReplySink;
 use super::settings::{connections, digests, extended_settings, stream_options};
 use super::trial::TrialAdjust;
-use super::{attach, generation_ids, manager_bridge, operate};
+use super::{attach, generation_ids, manager_bridge, multi_copy, operate};
 use crate::config::{Config, Peer, Resource, Volume};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::control::status::ResourceStatus;
@@ -141,6 +141,7 @@ pub(super) fn needs_restart(now: &Resource, wanted: &Resource) -> Option<&'stati
         let Volume { number, minor, device_name, disk, meta, .. } = volume;
         (*number, *minor, device_name.clone(), disk.clone(), meta.clone())
     };
+    let is_multi_copy = now.is_multi_copy() && wanted.is_multi_copy();
     let identity = |peer: &Peer| (peer.name.clone(), peer.node_id);
     let rows = [
         (now.me.node_id != wanted.me.node_id, "the node id"),
@@ -149,7 +150,8 @@ pub(super) fn needs_restart(now: &Resource, wanted: &Resource) -> Option<&'stati
             !now.volumes.iter().map(location).eq(wanted.volumes.iter().map(location)),
             "a volume's device, disk or metadata",
         ),
-        (!now.peers.iter().map(identity).eq(wanted.peers.iter().map(identity)), "the set of peers"),
+        (!is_multi_copy && !now.peers.iter().map(identity).eq(wanted.peers.iter().map(identity)), "the set of peers"),
+        (now.is_multi_copy() != wanted.is_multi_copy(), "whether it has a quorum"),
     ];
     rows.into_iter().find(|(is_changed, _)| *is_changed).map(|(_, what)| what)
 }
@@ -157,6 +159,11 @@ pub(super) fn needs_restart(now: &Resource, wanted: &Resource) -> Option<&'stati
 /// Whether the addresses of a connection have changed.
 pub(super) fn have_addresses_changed(now: &Resource, wanted: &Resource) -> bool {
     let ends = |peer: &Peer| (peer.my_address.clone(), peer.address.clone());
+    if now.is_multi_copy() && wanted.is_multi_copy() {
+        // Peers come and go without a reconnect.
+        let has_moved = |peer: &Peer| now.peers.iter().any(|old| old.name == peer.name && ends(old) != ends(peer));
+        return wanted.peers.iter().any(has_moved);
+    }
     !now.peers.iter().map(ends).eq(wanted.peers.iter().map(ends))
 }
 
@@ -178,8 +185,10 @@ fn changed_options(now: &Resource, wanted: &Resource, attached: &[usize]) -> Vec
     });
     let rates = volumes().any(|(_, (before, after))| before.resync != after.resync);
     let options = before.suspend_without_data != after.suspend_without_data
+        || (wanted.is_multi_copy() && now.options.on_no_quorum != wanted.options.on_no_quorum)
         || volumes().any(|(_, (before, after))| before.split_brain_undo != after.split_brain_undo);
-    let handlers = before.handlers != after.handlers;
+    let handlers = before.handlers != after.handlers
+        || (wanted.is_multi_copy() && now.handlers.get("quorum-lost") != wanted.handlers.get("quorum-lost"));
     let rows = [(net, "net"), (disk, "disk"), (rates, "resync"), (options, "options"), (handlers, "handlers")];
     rows.into_iter().filter(|(is_changed, _)| *is_changed).map(|(_, what)| what).collect()
 }
@@ -260,6 +269,9 @@ impl AdjustPlan {
                 format!("node standby {}", node.name()),
             ),
             (Some(AdjustStep::Restart(what)), false) => {
+                if self.wanted.is_multi_copy() {
+                    multi_copy::check_management(node, name)?;
+                }
                 refuse_primary(name, what, self.running.as_ref().map(|(_, status)| status))?;
                 refuse_unusable_disks(node, &self.wanted).await
             }
@@ -278,6 +290,7 @@ pub(super) async fn plan_and_report(
 ) -> Result<AdjustPlan, RequestError> {
     let wanted = node.resolve(config, name)?;
     volumes(&wanted, volume)?;
+    multi_copy::check_configuration(node, config, &wanted)?;
     // Refuse a `resync-after` cycle before making any change.
     node.refuse_resync_cycle(config, &wanted)?;
     let adjust_plan = compare(node, wanted).await?;
@@ -405,6 +418,14 @@ pub(super) async fn apply_options(
     attached: &[usize],
 ) -> Result<(), RequestError> {
     let Settings { peers, volumes, handlers, suspend_without_data, .. } = target.clone();
+    if running.is_multi_copy() {
+        multi_copy::apply_peers(running, wanted).await?;
+        running
+            .adjust(Command::Adjust { peers: Vec::new(), volumes, handlers, suspend_without_data }, Vec::new())
+            .await?;
+        running.on_options_accepted(wanted.clone(), attached);
+        return Ok(());
+    }
     running.set_peer_addresses(connections(wanted)?).await?;
     let command = Command::Adjust { peers, volumes, handlers, suspend_without_data };
     if let Err(error) = running.adjust(command, digests(wanted)?).await {

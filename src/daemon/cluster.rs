@@ -138,7 +138,9 @@ pub(super) async fn wait_for_disks(node: &Node, resource: &str, out: &ReplySink)
                 None => None,
             };
             let is_attached = |disk: DiskState| disk > DiskState::Negotiating;
-            if status.is_some_and(|status| status.volumes.iter().all(|volume| is_attached(volume.disk))) {
+            if status
+                .is_some_and(|status| status.volumes.iter().all(|volume| volume.client || is_attached(volume.disk)))
+            {
                 return;
             }
             tokio::time::sleep(POLL_INTERVAL).await;

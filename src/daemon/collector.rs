@@ -19,6 +19,7 @@ use super::node::{Node, ShutdownPhase};
 use super::storage_status::LocalWarnings;
 use crate::cluster::report::overview::Overview;
 use crate::cluster::report::timeline::{EventKind, TimelineEvent, format_event};
+use crate::control::copies::CopyStatus;
 use crate::control::status::ResourceStatus;
 use crate::control::vitals::Vitals;
 use crate::io::{clock, files};
@@ -50,6 +51,13 @@ struct Cache {
     /// The times of the last verifies and drill. `None` until `proofs.json` is read.
     check_times: Option<LastChecks>,
     storage_warnings: LocalWarnings,
+    /// The copies of each multi-copy resource in the last report.
+    copies: BTreeMap<String, CopyStatus>,
+}
+
+/// Returns the copies of each multi-copy resource, as of the last report.
+pub(super) async fn copies(node: &Node) -> BTreeMap<String, CopyStatus> {
+    node.collector.0.lock().await.copies.clone()
 }
 
 /// Returns the cached report if it is younger than `age_max`, and otherwise collects a new one.
@@ -117,6 +125,9 @@ impl Cache {
         let storage = node.try_manager().map(|manager| manager.storage_findings(&why_command));
         report.warnings.extend(storage.into_iter().flatten().map(Warning::of_finding));
         report.warnings.extend(catalog_warnings);
+        report
+            .warnings
+            .extend(self.copies.iter().flat_map(|(name, status)| crate::watch::copies::warnings(name, status)));
         for ResourceReport { status, .. } in &report.resources {
             let warning =
                 |Explanation { fact, rule, command }| Warning { subject: status.name.clone(), fact, rule, command };
@@ -137,9 +148,16 @@ impl Cache {
         let requests: Vec<_> =
             names.filter_map(|name| node.find(&name)).map(|running| (running.vitals(), running)).collect();
         let deadline = Instant::now() + REPLY_TIMEOUT;
+        self.copies.clear();
         for (mut reply, running) in requests {
             match timeout_at(deadline, &mut reply).await {
-                Ok(Ok((status, vitals))) => report.resources.push(ResourceReport { status, vitals }),
+                Ok(Ok((status, vitals))) => {
+                    // The deadline may have been used up by another resource, and this thread has just replied.
+                    if let Ok(Ok(Some(copies))) = tokio::time::timeout(REPLY_TIMEOUT, running.copy_status()).await {
+                        self.copies.insert(status.name.clone(), copies);
+                    }
+                    report.resources.push(ResourceReport { status, vitals });
+                }
                 Ok(Err(_)) if running.is_stopping() => {}
                 Ok(Err(_)) => report.silent.push(running.name().into()),
                 Err(_) => drop(self.pending_replies.insert(running.name().into(), reply)),

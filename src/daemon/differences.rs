@@ -77,6 +77,9 @@ pub(super) async fn perform(
         let work = async {
             let running = node.require(&name)?;
             match subcommand {
+                _ if running.is_multi_copy() => {
+                    super::multi_copy::run_subcommand(&running, subcommand, request, out, &mut listed).await
+                }
                 Subcommand::VerifyAndWait => verify_and_wait(&running, request, out).await,
                 Subcommand::List => list(&running, request, out, &mut listed).await,
                 Subcommand::Repair => repair(&running, request, out).await,
@@ -152,7 +155,11 @@ async fn repair(running: &RunningResource, request: &Request, out: &ReplySink) -
     let (name, own) = (&status.name, status.node_name.as_str());
     let peer =
         status.peers.first().ok_or_else(|| RequestError::Refused(StateRefusal::NoNetConfig.into()))?.name.as_str();
-    let source = request.options.keep.as_deref().unwrap_or_default();
+    let Some(source) = request.options.keep.as_deref() else {
+        let message =
+            format!("two copies have no majority; name the node with the right data: --from {own} or --from {peer}");
+        return Err(RequestError::Unknown { message });
+    };
     if ![own, peer].contains(&source) {
         return Err(RequestError::Unknown {
             message: format!("{source} is not a node of {name}; --from takes {own} or {peer}"),

@@ -18,6 +18,7 @@ pub(super) async fn describe(node: &Node) -> Response {
         let mut buffered: Vec<u16> = notes.iter().filter(|note| note.is_buffered).map(|note| note.volume).collect();
         buffered.dedup();
         info.buffered_volumes.insert(name.clone(), buffered);
+        info.copies.extend(running.copy_status().await.ok().flatten().map(|status| (name.clone(), status)));
         info.io_backends.insert(name, running.io_backend().name().to_owned());
     }
     for device in super::local_devices::list(node).await {

@@ -170,6 +170,7 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
         }
         Err(error) => return Err(cluster_error(error.to_string())),
     };
+    node.copy_manager.set(&manager);
     // Lease renewals reach the volumes through this task, so it must not wait for a worker that computes a status report.
     let (runtime, orders) =
         (tokio::runtime::Handle::current(), manager_bridge::run(Arc::clone(node), orders, event_sender));

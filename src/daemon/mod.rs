@@ -46,6 +46,7 @@ mod member_address;
 mod member_backup;
 mod member_calls;
 mod member_recovery;
+mod multi_copy;
 mod nbd_ports;
 mod node;
 mod node_ids;

@@ -56,6 +56,7 @@ pub(super) struct Node {
     managed: Mutex<BTreeMap<String, ManagerLink>>,
     /// The cluster manager, while this node belongs to a cluster.
     pub(super) manager: Arc<tokio::sync::RwLock<Option<Arc<Manager>>>>,
+    pub(super) copy_manager: super::multi_copy::ManagerSlot,
     /// What restarts the manager after its store has failed.
     pub(super) recovery: StoreRecovery,
     /// The per-resource locks for bringing a resource up or down.
@@ -108,6 +109,7 @@ impl Node {
             handler_calls: broadcast::Sender::new(HANDLER_CALLS_MAX),
             managed: Mutex::default(),
             manager: Arc::default(),
+            copy_manager: super::multi_copy::ManagerSlot::default(),
             recovery: StoreRecovery::default(),
             resource_locks: ResourceLocks::default(),
             collector: StatusCollector::default(),
@@ -355,6 +357,7 @@ impl Node {
             return Err(RequestError::ShuttingDown);
         }
         self.refuse_resync_cycle(config, &resource)?;
+        let multi_copy = super::multi_copy::prepare_start(self, config, &resource)?;
         let mut seed = [0; 32];
         fill_random(&mut seed).map_err(|source| RequestError::System { action: "get random bytes".into(), source })?;
         let mut nbd = vec![NbdListen::Unix(self.nbd_socket(&resource.name))];
@@ -395,12 +398,14 @@ impl Node {
             shared_port: self.shared_port,
             nbd_port_offset,
             resume: Some(resume),
+            multi_copy,
         };
         let running = Arc::new(RunningResource::start(spec, extensions, resource).await?);
         running.observe(self.storage_reports.observer(&name));
         let sizes = running.watch_differences();
         tokio::spawn(super::differences::report_to_cluster(Arc::clone(&self.manager), name.clone(), sizes));
         let (run_dir, sizes) = (self.run_dir().to_owned(), running.watch_sizes());
+        super::multi_copy::forward_views(self, &running, sizes.clone());
         tokio::spawn(super::local_devices::grow_on_resize(run_dir, Arc::downgrade(&running), sizes));
         self.running().insert(name, Arc::clone(&running));
         self.snapshots.resource_started.notify_one();

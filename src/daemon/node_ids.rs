@@ -33,7 +33,11 @@ fn are_derived(config: &Config, name: &str) -> bool {
 
 /// The volumes, by index, that this node last attached under the id that the addresses now give to its peer.
 pub(super) fn swapped(config: &Config, resource: &Resource, state_dir: &Path) -> Vec<usize> {
-    let Some(peer) = resource.peers.first().filter(|_| are_derived(config, &resource.name)) else { return Vec::new() };
+    let Some(peer) =
+        resource.peers.first().filter(|_| !resource.is_multi_copy() && are_derived(config, &resource.name))
+    else {
+        return Vec::new();
+    };
     let is_swapped = |index: &usize| recorded(state_dir, resource.volumes[*index].minor) == Some(peer.node_id);
     (0..resource.volumes.len()).filter(is_swapped).collect()
 }

@@ -126,6 +126,13 @@ fn only(of: Settable, now: &Resource, wanted: &Resource) -> Resource {
 /// configuration files of both nodes.
 fn refuse(now: &Resource, wanted: &Resource) -> Result<(), RequestError> {
     let moved = adjust::have_addresses_changed(now, wanted).then_some("an address");
+    // The protocols define the sites, and the quorum options the minimum. The cluster has recorded both.
+    let layout = |it: &Resource| {
+        let protocols: Vec<_> = it.peers.iter().map(|peer| peer.net.protocol).collect();
+        (protocols, it.options.quorum, it.options.quorum_minimum_redundancy)
+    };
+    let moved =
+        moved.or((now.is_multi_copy() && layout(now) != layout(wanted)).then_some("the protocol or the quorum"));
     let Some(what) = adjust::needs_restart(now, wanted).or(moved) else { return Ok(()) };
     let name = &now.name;
     Err(RequestError::Refused(Refusal {

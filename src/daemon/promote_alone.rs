@@ -60,7 +60,9 @@ pub(super) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -
     );
     operate::bring_up(node, &config, resource, None, &out).await?;
     let running = node.require(resource)?;
-    running.command(Command::Disconnect { force: true }).await?;
+    if !running.is_multi_copy() {
+        running.command(Command::Disconnect { force: true }).await?;
+    }
     running.command(Command::Primary { force: true }).await?;
     Ok(warning(node).unwrap_or_default())
 }

@@ -4,6 +4,7 @@ use super::cluster;
 use super::cluster_advice;
 use super::differences;
 use super::error::RequestError;
+use super::multi_copy;
 use super::node::Node;
 use super::running::volumes;
 use super::server::ReplySink;
@@ -52,7 +53,11 @@ pub(super) async fn status(node: &Node, request: &Request, out: &ReplySink) -> R
             Err(error) => errors.extend(node.find(&name).map(|_| (name, error))),
         }
     }
-    let warnings = if request.options.with_cluster { differences::status_lines(&statuses) } else { Vec::new() };
+    let mut warnings = Vec::new();
+    if request.options.with_cluster {
+        warnings.extend(multi_copy::status_lines(node, &statuses).await);
+        warnings.extend(differences::status_lines(&statuses));
+    }
     // Send an empty status only if there is nothing else to report. An arbiter never has resources.
     if !statuses.is_empty() || (errors.is_empty() && !has_cluster_status) {
         let notes =
@@ -121,7 +126,7 @@ pub(super) async fn states(node: &Node, request: &Request, out: &ReplySink) -> R
 
 /// Formats one line per resource for `role`, and one line per volume for `cstate` and `dstate`.
 fn state_lines(verb: Verb, status: &ResourceStatus, number: Option<u16>) -> Vec<String> {
-    let peer = status.peers.first();
+    let peer = status.main_peer();
     if verb == Verb::Role {
         return vec![format!("{}/{}", status.role, peer.map_or(Role::Unknown, |peer| peer.role))];
     }
@@ -195,7 +200,8 @@ pub(super) async fn why(node: &Node, request: &Request, out: &ReplySink) -> Resu
                 running.volumes(request.volume)?;
                 let found = why::explain(&restrict_to_volume(running.status().await?, request.volume));
                 let warnings = running.store_notes(request.volume).await.into_iter().filter(|note| note.is_warning);
-                warnings.map(|note| note.explanation).chain(found).collect()
+                let of_copies = multi_copy::explain(node, &running).await;
+                warnings.map(|note| note.explanation).chain(of_copies).chain(found).collect()
             }
             None => vec![why_not_up(node, &name, request.volume)?],
         };
@@ -263,12 +269,21 @@ fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Explanatio
     volumes(&resource, volume)?;
     let here = format!("{name} is configured for node {} but not up", node.name());
     let random = [0; 32];
-    if let Err(error) = super::settings::extended_settings(&resource, random) {
+    let settings = super::settings::extended_settings(&resource, random).map_err(RequestError::from);
+    if let Err(error) = multi_copy::check_configuration(node, &config, &resource).and(settings) {
         return Ok(Explanation {
             fact: error.to_string(),
             rule: "a resource with an unsupported setting is not started at all".into(),
             command: Some(format!("shimai dump {name}")),
         });
+    }
+    let is_in_cluster = node.try_manager().is_some_and(|manager| manager.has_grants(name).is_some());
+    if resource.is_multi_copy()
+        && !is_in_cluster
+        && let Err(RequestError::Cluster { message, next, .. }) = multi_copy::check_management(node, name)
+    {
+        let rule = "the cluster's log records which copies have every acknowledged write".into();
+        return Ok(Explanation { fact: message, rule, command: next.map(|next| format!("shimai {next}")) });
     }
     Ok(match node.up_failure(name) {
         Some(failure) => Explanation {
@@ -276,7 +291,7 @@ fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Explanatio
             rule: "a resource must bind its addresses to come up".into(),
             command: Some(format!("shimai up {name}    (after you have fixed the cause)")),
         },
-        None if node.try_manager().is_some_and(|manager| manager.has_grants(name).is_some()) => Explanation {
+        None if is_in_cluster => Explanation {
             fact: here,
             rule: "the cluster starts and stops this resource, and does not run it on this node".into(),
             command: Some(format!("shimai up {name}")),

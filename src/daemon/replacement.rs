@@ -124,6 +124,12 @@ async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
     }
     for running in running_resources(node) {
         let name = running.name();
+        let status = async { running.status().await.is_ok_and(|status| status.role == Role::Primary) };
+        if running.is_multi_copy() && tokio::time::timeout(STEP_TIMEOUT, status).await.unwrap_or(false) {
+            let why =
+                format!("this node is Primary of {name}, which has more than two hosts or a quorum; move it first");
+            return Err(refusal(why, Some(format!("resource move {name} NODE --promoted"))));
+        }
         let checked = tokio::time::timeout(STEP_TIMEOUT, check_resource(node, &running)).await;
         let result = checked.unwrap_or_else(|_| Err("it does not respond".to_owned()));
         result.map_err(|why| refusal(format!("{name} could not continue: {why}"), Some(format!("why {name}"))))?;

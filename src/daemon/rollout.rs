@@ -222,6 +222,7 @@ pub(super) async fn serve_calls(node: Weak<Node>, mut calls: mpsc::UnboundedRece
         let Some(call) = super::pools::serve_call(&node, call) else { continue };
         let Some(call) = super::snapshots::serve_call(&node, call) else { continue };
         let Some(call) = super::schedules::serve_call(call) else { continue };
+        let Some(call) = super::multi_copy::serve_call(&node, call) else { continue };
         let Some(call) = super::storage_commands::serve_call(&node, call) else { continue };
         let Ok(phase_request) = serde_json::from_slice::<PhaseRequest>(&call.body) else {
             call.refuse("this version does not support the request");

@@ -8,15 +8,18 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
-use crate::config::{OptionOverride, Resource};
+use crate::config::{OptionOverride, Peer, Resource};
 use crate::control::checkpoint::CheckpointStatus;
+use crate::control::copies::CopyStatus;
 use crate::control::refusal::StateRefusal;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
 use crate::control::vitals::Vitals;
 use crate::engine::shared_port::ExportSource;
 use crate::engine::specification::Extensions;
-use crate::engine::{EngineError, PeerAddresses, ReplyCallback, ResourceHandle, ResourceSpec, SnapshotRequest};
+use crate::engine::{
+    CopyRequest, EngineError, PeerAddresses, PeerSpec, ReplyCallback, ResourceHandle, ResourceSpec, SnapshotRequest,
+};
 use crate::model::ids::{CheckpointId, CommandId};
 use crate::replica::digests::Digests;
 use crate::replica::event::{Command, Event};
@@ -41,6 +44,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(super) struct RunningResource {
     handle: ResourceHandle,
     state_dir: Option<PathBuf>,
+    is_multi_copy: bool,
     configured: Mutex<Configured>,
     /// Whether a stop was requested, so that the thread's exit is expected.
     is_stopping: AtomicBool,
@@ -65,11 +69,12 @@ impl RunningResource {
         resource: Resource,
     ) -> Result<Self, RequestError> {
         let (name, state_dir) = (resource.name.clone(), spec.state_dir.clone());
+        let is_multi_copy = extensions.multi_copy.is_some();
         let spawned = tokio::task::spawn_blocking(move || ResourceHandle::spawn_extended(spec, extensions)).await;
         let handle = spawned.map_err(|_| EngineError::NotRunning)??;
         tracing::info!(resource = %name, "up");
         let configured = Mutex::new(Configured { sent: resource.clone(), used: resource, overrides: Vec::new() });
-        Ok(Self { handle, state_dir, configured, is_stopping: AtomicBool::new(false) })
+        Ok(Self { handle, state_dir, is_multi_copy, configured, is_stopping: AtomicBool::new(false) })
     }
 
     /// Records that the replica has accepted new options. Volumes in `attached` keep their attach-time options until
@@ -445,6 +450,46 @@ impl RunningResource {
         while !self.handle.is_finished() {
             tokio::time::sleep(EXIT_POLL_INTERVAL).await;
         }
+    }
+}
+
+/// The interface of a multi-copy resource.
+impl RunningResource {
+    /// Whether the resource was started under the multi-copy rules.
+    pub(super) fn is_multi_copy(&self) -> bool {
+        self.is_multi_copy
+    }
+
+    /// Queues a request. If the thread exits first, the request's callback is dropped.
+    pub(super) fn request_copies(&self, request: CopyRequest) -> Result<CommandId, RequestError> {
+        self.handle.request_copies(request).map_err(|error| self.unreachable(error))
+    }
+
+    /// Returns the state of the copies, or `None` for a two-copy resource.
+    pub(super) async fn copy_status(&self) -> Result<Option<CopyStatus>, RequestError> {
+        if !self.is_multi_copy {
+            return Ok(None);
+        }
+        let (sender, receiver) = oneshot::channel();
+        self.request_copies(CopyRequest::Status(Box::new(move |status| drop(sender.send(status)))))?;
+        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+    }
+
+    /// Adds new peers, gives the others their options, and sets `on-no-quorum`.
+    pub(super) async fn set_peers(&self, peers: &[PeerSpec], fails_without_quorum: bool) -> Result<(), RequestError> {
+        let request = |callback| CopyRequest::SetPeers { peers: peers.to_vec(), fails_without_quorum, callback };
+        self.retry(|reply| self.handle.request_copies(request(reply))).await
+    }
+
+    /// Records that the replica has accepted these peers.
+    pub(super) fn on_peers_accepted(&self, peers: &[Peer]) {
+        let mut configured = self.configured();
+        (configured.used.peers, configured.sent.peers) = (peers.to_vec(), peers.to_vec());
+    }
+
+    /// Overwrites the blocks of a volume that the last verify has found to be outvoted.
+    pub(super) async fn repair(&self, volume: usize) -> Result<(), RequestError> {
+        self.command_once(|callback| self.handle.request_copies(CopyRequest::Repair { volume, callback })).await
     }
 }
 

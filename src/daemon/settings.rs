@@ -212,6 +212,7 @@ impl ManagerLink {
 /// # Errors
 /// The resource uses an unsupported setting.
 pub fn specification(resource: &Resource, context: ResourceContext) -> Result<ResourceSpec, SettingsError> {
+    require_two_copies(resource)?;
     resource.peers.iter().try_for_each(|peer| require_public_digests(resource, peer))?;
     extended_specification(resource, context)
 }
@@ -260,12 +261,13 @@ pub(super) fn extended_specification(
 /// # Errors
 /// The resource uses an unsupported setting.
 pub fn settings(resource: &Resource, seed: [u8; 32]) -> Result<Settings, SettingsError> {
+    require_two_copies(resource)?;
     resource.peers.iter().try_for_each(|peer| require_public_digests(resource, peer))?;
     extended_settings(resource, seed)
 }
 
-/// As [`settings`], for a caller that also gives the machine the [`digests`].
-pub(super) fn extended_settings(resource: &Resource, seed: [u8; 32]) -> Result<Settings, SettingsError> {
+/// Refuses a multi-copy resource. A caller with only the settings would run it under the two-copy rules.
+fn require_two_copies(resource: &Resource) -> Result<(), SettingsError> {
     if resource.peers.len() > PEERS_MAX {
         let names: Vec<&str> = resource.peers.iter().map(|peer| peer.name.as_str()).collect();
         return Err(SettingsError::TooManyPeers {
@@ -283,6 +285,11 @@ pub(super) fn extended_settings(resource: &Resource, seed: [u8; 32]) -> Result<S
             instead: "off, and fencing resource-and-stonith with a handler fence-peer",
         });
     }
+    Ok(())
+}
+
+/// As [`settings`], for a caller that also gives the machine the [`digests`], and chooses its rules.
+pub(super) fn extended_settings(resource: &Resource, seed: [u8; 32]) -> Result<Settings, SettingsError> {
     Ok(Settings {
         name: resource.name.clone(),
         node_name: resource.me.name.clone(),
@@ -374,7 +381,7 @@ pub fn placement(meta: &MetaDisk) -> Placement {
     }
 }
 
-/// Returns a volume's resync settings from the first peer's connection. Without a peer there is no resync, so the
+/// Returns a volume's resync settings from the first peer's connection, also if there are several. Without a peer there is no resync, so the
 /// defaults are used.
 fn resync_settings(resource: &Resource, number: VolumeNumber) -> ResyncSettings {
     let volumes = resource.peers.first().map_or(&[][..], |peer| &peer.volumes);

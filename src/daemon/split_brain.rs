@@ -34,6 +34,13 @@ pub(super) async fn perform(node: &Node, request: &Request, out: &ReplySink) -> 
     };
     let running = node.require(name)?;
     let volumes = running.volumes(request.volume)?;
+    if running.is_multi_copy() && request.verb == Verb::SplitBrainResolve {
+        let message = format!(
+            "{name} has more than two hosts or a quorum, so it has no split brain; `shimai primary --force` keeps a \
+             node's copy, and `shimai invalidate` discards it"
+        );
+        return Err(refusal(message, Some(format!("why {name}"))));
+    }
     match request.verb {
         Verb::SplitBrainUndo => undo(&running, &volumes, request, out).await,
         Verb::SplitBrainForget => forget(&running, &volumes).await,

@@ -114,7 +114,8 @@ pub(super) async fn local_view(node: &Node) -> StorageView {
 
 /// The data for the metrics that a report does not have.
 pub(super) async fn supplement(node: &Node) -> Supplement {
-    Supplement { storage: local_view(node).await, certificates: node.certificates.expiries.all() }
+    let copies = super::collector::copies(node).await;
+    Supplement { storage: local_view(node).await, certificates: node.certificates.expiries.all(), copies }
 }
 
 /// The warnings about this node's thin pools and failing steps, for the status collector.

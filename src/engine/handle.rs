@@ -178,6 +178,8 @@ pub(super) enum Control {
     StopGracefully(ReplyCallback),
     /// A request that concerns the next daemon.
     Resume(super::ResumeRequest),
+    /// A request to a multi-copy resource.
+    Copies { id: CommandId, request: super::CopyRequest },
     /// Exit immediately, as in a crash, but wait for the I/O in flight.
     StopNow,
 }
@@ -475,6 +477,13 @@ impl ResourceHandle {
     /// Sends a request that concerns the next daemon.
     pub(crate) fn request_resume(&self, request: super::ResumeRequest) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Resume(request))
+    }
+
+    /// Sends a request to a multi-copy resource. The id is for [`give_up`](Self::give_up).
+    pub(crate) fn request_copies(&self, request: super::CopyRequest) -> Result<CommandId, EngineError> {
+        let id = self.next_id();
+        self.mailbox.try_send(Control::Copies { id, request })?;
+        Ok(id)
     }
 
     /// Closes the client connections, demotes, disconnects and detaches. Then the thread exits and `callback` is called.

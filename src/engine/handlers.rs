@@ -49,13 +49,13 @@ pub(super) fn start_handler(
     }
     command.environment = variables.into_iter().map(|(k, v)| (k.into(), v.into())).collect();
     tracing::info!(resource, "handler {}: {text}", handler.name());
-    let call = start_event(spec, handler, volume, peer);
+    let call = start_event(spec, handler.name(), volume, peer);
     notify_event_clients(&spec.handler_calls, &call, None);
     let (theirs, calls, start_call) = (mailbox.clone(), spec.handler_calls.clone(), call.clone());
     let name = resource.clone();
     let thread = std::thread::Builder::new().name("handler".to_owned());
     let started = thread.spawn(move || {
-        let exit = run_handler(&name, handler, &command);
+        let exit = run_handler(&name, handler.name(), &command);
         notify_event_clients(&calls, &start_call, Some(wait_status(exit)));
         theirs.send_blocking(Control::HandlerExited { id, exit: exit.and_then(exit_code) });
     });
@@ -65,6 +65,25 @@ pub(super) fn start_handler(
     failed
 }
 
+/// Starts a handler that the replica does not know, and whose exit code has no effect.
+pub(super) fn start_notification(spec: &ResourceSpec, status: &ResourceStatus, name: &'static str, text: &str) {
+    let (resource, calls, call) =
+        (spec.settings.name.clone(), spec.handler_calls.clone(), start_event(spec, name, None, None));
+    let mut command = Command::shell(text, HANDLER_TIMEOUT);
+    command.clear_environment = true;
+    command.environment =
+        environment(spec, status, None, None).into_iter().map(|(k, v)| (k.into(), v.into())).collect();
+    tracing::info!(resource, "handler {name}: {text}");
+    let started = std::thread::Builder::new().name("handler".to_owned()).spawn(move || {
+        notify_event_clients(&calls, &call, None);
+        let exit = run_handler(&resource, name, &command);
+        notify_event_clients(&calls, &call, Some(wait_status(exit)));
+    });
+    if let Err(error) = started {
+        tracing::error!(resource = spec.settings.name, "handler {name}: cannot start a thread: {error}");
+    }
+}
+
 /// Reports a successful call of a handler that is not configured. Kernel DRBD also calls its helper in that case, which
 /// finds nothing to run and succeeds.
 pub(super) fn report_unconfigured(
@@ -72,14 +91,13 @@ pub(super) fn report_unconfigured(
     handler: Handler,
     (volume, peer): (Option<usize>, Option<usize>),
 ) {
-    let call = start_event(spec, handler, volume, peer);
+    let call = start_event(spec, handler.name(), volume, peer);
     notify_event_clients(&spec.handler_calls, &call, None);
     notify_event_clients(&spec.handler_calls, &call, Some(0));
 }
 
 /// Runs a handler to completion and logs its output. Returns `None` if it cannot be run.
-fn run_handler(resource: &str, handler: Handler, command: &Command) -> Option<Exit> {
-    let name = handler.name();
+fn run_handler(resource: &str, name: &str, command: &Command) -> Option<Exit> {
     let report = match run(command) {
         Ok(report) => report,
         Err(error) => {
@@ -123,7 +141,7 @@ fn notify_event_clients(calls: &Sender<HandlerCall>, call: &HandlerCall, status:
 }
 
 /// Builds the event for a handler's start.
-fn start_event(spec: &ResourceSpec, handler: Handler, volume: Option<usize>, peer: Option<usize>) -> HandlerCall {
+fn start_event(spec: &ResourceSpec, handler: &'static str, volume: Option<usize>, peer: Option<usize>) -> HandlerCall {
     let settings = &spec.settings;
     let volume = volume.and_then(|index| settings.volumes.get(index));
     let peer = peer.and_then(|index| settings.peers.get(index));
@@ -131,7 +149,7 @@ fn start_event(spec: &ResourceSpec, handler: Handler, volume: Option<usize>, pee
         resource: settings.name.clone(),
         peer: peer.map(|peer| (peer.node_id.number(), peer.name.clone())),
         volume: volume.map(|volume| (volume.number.0, volume.minor)),
-        handler: handler.name(),
+        handler,
         status: None,
     }
 }

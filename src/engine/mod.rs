@@ -52,6 +52,7 @@ pub use manager_events::ManagerEvent;
 pub use nbd::access::{AllowedClient, AllowedClientError, NbdTls};
 pub use nbd::server::{errno, request_kind};
 pub(crate) use nbd::snapshot_reader::SnapshotExport;
+pub(crate) use resource::{CopyRequest, MultiCopySpec, PeerSpec};
 pub(crate) use resource::{Observation, ObservedVolume, ObserverCallback, SnapshotRequest, StoreNote};
 pub(crate) use resource::{Predecessor, ResumeFile, ResumeRequest, ResumeSpec};
 pub use resync_order::ResyncOrder;

@@ -16,6 +16,7 @@
 
 mod attach;
 mod checkpoints;
+mod copies;
 mod differences;
 mod observer;
 mod resume;
@@ -31,6 +32,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub(super) use self::checkpoints::Images;
+pub(crate) use self::copies::{CopyRequest, MultiCopySpec, PeerSpec};
 pub(crate) use self::resume::{Predecessor, ResumeFile, ResumeRequest, ResumeSpec};
 pub(crate) use self::stores::StoreNote;
 pub(super) use self::volume_snapshots::SnapshotMessage;
@@ -144,6 +146,7 @@ pub(super) struct ResourceLoop {
     size_watcher: Option<sizes::SizeReporter>,
     observer: Option<observer::Observer>,
     resume: Option<ResumeSpec>,
+    multi_copy: Option<MultiCopySpec>,
     /// Whether the daemon is being replaced.
     is_paused: bool,
     // Dropped last, because dropping it waits for the I/O in flight.
@@ -163,7 +166,7 @@ impl ResourceLoop {
             PeerLinks::new(&spec.peers, spec.link_tls.clone(), timeout, pool.clone()).map_err(EngineError::Listen)?;
         let mut nbd = NbdServer::new(&spec.nbd, &spec.nbd_passed, spec.nbd_limits, spec.nbd_tls.clone(), pool.clone())?;
         nbd.shared_port = extensions.shared_port;
-        let mut resource = Resource::new(spec.settings.clone());
+        let mut resource = copies::new_replica(&spec.settings, extensions.multi_copy.as_ref());
         resource.set_digests(extensions.digests);
         resource.set_nbd_port_offset(extensions.nbd_port_offset);
         extensions.swapped_node_ids.into_iter().for_each(|volume| resource.permit_node_id_swap(volume));
@@ -206,6 +209,7 @@ impl ResourceLoop {
             size_watcher: None,
             observer: None,
             resume: extensions.resume,
+            multi_copy: extensions.multi_copy,
             is_paused: false,
             ring,
             mailbox,
@@ -244,6 +248,7 @@ impl ResourceLoop {
             self.update_resync_order();
             self.report_differences();
             self.report_sizes();
+            self.report_copies();
             self.notify_observer();
             self.report_facts();
             self.report_resume_outcome();
@@ -321,7 +326,10 @@ impl ResourceLoop {
                     self.reasons.record_error(volume, !matches!(disk, DiskState::Diskless | DiskState::Failed), &error);
                 }
             }
-            Tag::PeerAccept(listener) => self.links.on_accepted(listener, completion, *now, ring, events),
+            Tag::PeerAccept(listener) => {
+                let resource = &self.resource;
+                self.links.on_accepted(listener, completion, |peer| resource.expects(peer), *now, ring, events);
+            }
             Tag::PeerDial(socket) => self.links.on_dialled(socket, &completion, *now, events),
             tag @ (Tag::PeerReceive(_) | Tag::NbdReceive(_)) => {
                 self.on_received(tag, |stream, handshakes, out| stream.on_received(completion, handshakes, out));
@@ -517,8 +525,9 @@ impl ResourceLoop {
     }
 
     fn pump_links(&mut self) {
-        // With protocol A, a write is complete once it has been sent.
-        let is_awaited = self.spec.settings.peers.iter().any(|peer| peer.protocol == ReplicationProtocol::A);
+        // With protocol A, a write is complete once it has been sent. No write waits for an asynchronous third copy.
+        let is_awaited = self.multi_copy.is_none()
+            && self.spec.settings.peers.iter().any(|peer| peer.protocol == ReplicationProtocol::A);
         self.links.pump(self.now, is_awaited, &mut self.ring, &mut self.events);
     }
 
@@ -647,6 +656,7 @@ impl ResourceLoop {
             }
             Control::StopGracefully(callback) => self.begin_stop(callback),
             Control::Resume(request) => self.on_resume_request(request),
+            Control::Copies { id, request } => self.on_copy_request(id, request),
             Control::StopNow => self.stopping = StopPhase::Now,
         }
     }
@@ -685,7 +695,11 @@ impl ResourceLoop {
         self.record_owners();
         if let Some(settings) = self.adjusting.remove(&id).filter(|_| result.is_ok()) {
             self.spec.resync_order.register(&settings.name, &settings.volumes, &self.mailbox);
-            self.spec.settings = settings;
+            // The peers of a multi-copy resource are set separately.
+            let peers = std::mem::replace(&mut self.spec.settings, settings).peers;
+            if self.multi_copy.is_some() {
+                self.spec.settings.peers = peers;
+            }
         }
         if id == CommandId::OF_THE_LOOP {
             self.on_down(result);
@@ -696,11 +710,15 @@ impl ResourceLoop {
 
     fn status(&self) -> ResourceStatus {
         let mut status = self.resource.status(self.now);
-        for (peer, ends) in status.peers.iter_mut().zip(&self.spec.peers) {
-            peer.path =
-                Some(PathStatus { this_host: ends.mine, remote_host: ends.peer, has_tls: self.links.are_encrypted() });
+        for (index, (peer, ends)) in status.peers.iter_mut().zip(&self.spec.peers).enumerate() {
+            peer.path = Some(PathStatus {
+                this_host: ends.mine,
+                remote_host: ends.peer,
+                has_tls: self.links.are_encrypted(index),
+            });
             self.links.add_listen_failure(peer);
         }
+        self.hide_unused_peers(&mut status);
         let names = export_names(&self.spec.settings);
         let own = self.spec.peers.first().map(|peer| peer.mine.ip());
         let volumes = self.spec.settings.volumes.iter().enumerate();

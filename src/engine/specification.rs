@@ -87,6 +87,8 @@ pub(crate) struct Extensions {
     pub(crate) nbd_port_offset: Option<u32>,
     /// Where the resource stores its record for the next daemon.
     pub(crate) resume: Option<super::ResumeSpec>,
+    /// Set if the resource follows the multi-copy rules.
+    pub(crate) multi_copy: Option<super::MultiCopySpec>,
 }
 
 /// The limits on connections and memory for a resource's NBD clients.

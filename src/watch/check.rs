@@ -128,14 +128,23 @@ fn check_resource(resource: &ResourceReport, check: Check, lag_bytes: Option<u64
 
 fn lag_failure(resource: &ResourceReport, lag_bytes: Option<u64>) -> Option<String> {
     use ConnectionState as C;
-    if resource.links().map(|link| link.replication).min().is_none_or(|state| state < C::Connected) {
+    // Of several peers, only the Primary matters. Without a Primary, any connected peer does.
+    let peers = &resource.status.peers;
+    let peer = peers.iter().max_by_key(|peer| (peer.role == Role::Primary, peer.connection >= C::Connected));
+    let links = || peer.into_iter().flat_map(|peer| &peer.volumes);
+    if links().map(|link| link.replication).min().is_none_or(|state| state < C::Connected) {
         return Some("not connected".into());
     }
+    if peers.len() > 1 && resource.status.volumes.iter().all(|volume| volume.client) {
+        return fail_unless(resource.copies() > 0, "no UpToDate data is reachable");
+    }
+    let is_asynchronous = peers.len() > 1 && peer.is_some_and(|peer| peer.protocol == Some('A'));
     // The lag is unknown until the bitmaps have been exchanged.
     let is_known = resource.disk() >= DiskState::Inconsistent
-        && resource.links().all(|link| !matches!(link.replication, C::WfBitMapT | C::StartingSyncT));
-    match (lag_bytes, resource.out_of_sync_kib()) {
+        && links().all(|link| !matches!(link.replication, C::WfBitMapT | C::StartingSyncT));
+    match (lag_bytes, links().map(|link| link.out_of_sync_kib).sum::<u64>()) {
         (Some(most), kib @ 1..) if is_known => (kib > most / 1024).then(|| format!("{kib} KiB behind")),
+        (_, 0) if is_asynchronous && resource.disk() == DiskState::Outdated => None,
         _ => check_resource(resource, Check::UpToDate, None),
     }
 }

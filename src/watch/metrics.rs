@@ -16,6 +16,7 @@ use super::{Report, ResourceReport};
 use crate::cluster::catalog::job_name;
 use crate::cluster::report::isolation::UNKNOWN;
 use crate::cluster::report::overview::Overview;
+use crate::control::copies::CopyStatus;
 use crate::control::status::events::Promotion;
 use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::model::state::{ConnectionState, DiskState, Role};
@@ -52,6 +53,22 @@ pub const FAMILIES: &[(&str, &str)] = &[
     ("shimai_resource_ready", "Whether the resource is serving, or is a connected and up-to-date Secondary."),
     ("shimai_resource_copies", "Reachable up-to-date copies of the resource's least redundant volume."),
     ("shimai_resource_split_brain", "Whether a split brain is unresolved."),
+    (
+        "shimai_copies_listed",
+        "Copies of a resource that has more than two hosts or a quorum; absent for others, like the next six.",
+    ),
+    ("shimai_copies_in_sync", "Copies in the in-sync set."),
+    ("shimai_copies_minimum", "Copies that a write needs."),
+    ("shimai_copies_quorum", "Whether the minimum of copies is in sync and reachable."),
+    ("shimai_copy_marked_bytes", "Bytes that this node has marked for a resync of a copy."),
+    (
+        "shimai_copy_lag_seconds",
+        "Age of the oldest write that an asynchronous copy lacks; absent if this node does not know it.",
+    ),
+    (
+        "shimai_copy_outvoted_bytes",
+        "Bytes of a copy that a verify found to differ from the majority, or to have no majority.",
+    ),
     ("shimai_requests_total", "Completed client requests; flushes and trims count as writes."),
     ("shimai_request_errors_total", "Client requests that failed."),
     ("shimai_request_bytes_total", "Bytes in completed client requests."),
@@ -94,6 +111,8 @@ pub(crate) struct Supplement {
     /// The volumes of the cluster, and this node's pools.
     pub(crate) storage: StorageView,
     pub(crate) certificates: Vec<CertificateExpiry>,
+    /// The copies of each multi-copy resource.
+    pub(crate) copies: BTreeMap<String, CopyStatus>,
 }
 
 /// The end of the validity of a certificate file that the daemon has loaded.
@@ -220,12 +239,34 @@ fn add_node_samples(samples: &mut Samples<'_>, report: &Report, supplement: &Sup
     }
     report.cluster.iter().for_each(|cluster| add_cluster_samples(samples, report, cluster));
     add_storage_samples(samples, &supplement.storage);
+    supplement.copies.iter().for_each(|(name, status)| add_copy_samples(samples, name, status));
     for CertificateExpiry { interface, file, at } in &supplement.certificates {
         samples.put(
             "shimai_certificate_expiry_timestamp_seconds",
             &[("interface", *interface), ("file", file.as_str())],
             *at,
         );
+    }
+}
+
+fn add_copy_samples(samples: &mut Samples<'_>, name: &str, status: &CopyStatus) {
+    let rows = [
+        ("shimai_copies_listed", status.disks().count() as u64),
+        ("shimai_copies_in_sync", status.in_sync_count() as u64),
+        ("shimai_copies_minimum", status.minimum as u64),
+        ("shimai_copies_quorum", (!status.lacks_quorum).into()),
+    ];
+    samples.all(&[("name", name)], &rows);
+    for copy in status.disks() {
+        let labels = [("name", name), ("copy", copy.node.as_str())];
+        let verifies = status.verify.iter().filter(|verify| verify.compared.contains(&copy.node));
+        let outvoted_kib: u64 =
+            verifies.map(|it| it.outvoted_kib.get(&copy.node).copied().unwrap_or(0) + it.undecided_kib).sum();
+        samples.put("shimai_copy_marked_bytes", &labels, copy.marked_kib << 10);
+        samples.put("shimai_copy_outvoted_bytes", &labels, outvoted_kib << 10);
+        if let Some(lag_ms) = copy.lag_ms.filter(|_| copy.is_asynchronous) {
+            samples.fraction("shimai_copy_lag_seconds", &labels, lag_ms as f64 / 1e3);
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 //! `daemon` collects the report and serves HTTP.
 
 pub mod check;
+pub(crate) mod copies;
 pub mod metrics;
 pub mod runbook;
 pub mod screen;
@@ -165,10 +166,11 @@ impl ResourceReport {
         self.status.volumes.iter().map(|volume| volume.disk).min().unwrap_or(DiskState::Diskless)
     }
 
-    /// Returns the amount out of sync, summed over all volumes.
+    /// Returns the amount out of sync, summed over all volumes. With several peers, it is the largest such sum.
     #[must_use]
     pub fn out_of_sync_kib(&self) -> u64 {
-        self.links().map(|link| link.out_of_sync_kib).sum()
+        let sums = self.status.peers.iter().map(|peer| peer.volumes.iter().map(|link| link.out_of_sync_kib).sum());
+        sums.max().unwrap_or(0)
     }
 
     /// Whether any volume has an unresolved split brain.

@@ -74,6 +74,26 @@ Compare both disks with `shimai verify {resource}`, and test a restore from back
     shimai status {resource} --statistics
 ";
 
+const MULTI_COPY_SECTION: &str = "
+## A copy of {resource} is not in sync, or writes wait
+
+This command names the copy and the next step:
+
+    shimai why {resource}
+
+## A disk of {resource} has failed on {node}
+
+Another node serves the clients. Replace {disks}, then run `shimai create-md {resource}/NUMBER` and
+`shimai attach {resource}/NUMBER` on {node}.
+
+## Every month: {resource}
+
+Compare all copies with `shimai verify --wait {resource}` on the Primary, and test a restore from backup.
+`shimai repair {resource}` overwrites the blocks that are outvoted. This command shows them:
+
+    shimai status {resource}
+";
+
 /// Renders the node's runbook. The indented commands can be run at any time.
 #[must_use]
 pub fn render(report: &Report) -> String {
@@ -90,7 +110,11 @@ fn resource_section(resource: &ResourceReport) -> String {
         .volumes
         .iter()
         .map(|it| format!("{} (volume {})", it.backing_dev.as_deref().unwrap_or("the disk"), it.number));
-    [if status.is_granted { "" } else { MANUAL_SECTION }, RESOURCE_SECTION]
+    let sections = match status.peers.len() {
+        0 | 1 => [if status.is_granted { "" } else { MANUAL_SECTION }, RESOURCE_SECTION],
+        _ => ["", MULTI_COPY_SECTION],
+    };
+    sections
         .concat()
         .replace("{resource}", &status.name)
         .replace("{peer}", status.peers.first().map_or("the peer", |peer| &peer.name))

@@ -68,7 +68,7 @@ fn cluster(report: &Report) -> Vec<String> {
 
 fn replication(resource: &ResourceReport) -> Vec<String> {
     let status = &resource.status;
-    let peer = status.peers.first();
+    let peer = status.main_peer();
     let peer_volume = peer.map(|peer| format!(" ── {} ── {} {}", peer.connection_name(), peer.name, peer.role));
     let mut lines =
         vec![format!("{}: {} {}{}", status.name, status.node_name, status.role, peer_volume.unwrap_or_default())];
@@ -88,6 +88,12 @@ fn replication(resource: &ResourceReport) -> Vec<String> {
             let map: String = vitals.map.chunks(4).map(cell).collect();
             lines.push(format!("    [{map}] {} out of sync", size(link.out_of_sync_kib << 10)));
         }
+    }
+    for other in status.peers.iter().filter(|other| peer.is_some_and(|peer| peer.name != other.name)) {
+        let disks: Vec<String> =
+            other.volumes.iter().map(|it| format!("{} {}", it.peer_disk, it.replication_name())).collect();
+        lines.push(format!("  ── {} ── {} {} {}", other.connection_name(), other.name, other.role, disks.join(", ")));
+        lines.extend(other.volumes.iter().filter_map(|link| link.sync).map(progress));
     }
     lines
 }

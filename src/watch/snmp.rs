@@ -56,7 +56,7 @@ fn objects(report: Option<&Report>) -> BTreeMap<Vec<u32>, String> {
             truth(holds(Check::Readiness)),
             truth(holds(Check::Primary)),
             text(resource.disk().name()),
-            text(status.peers.first().map_or("StandAlone", |peer| peer.connection_name())),
+            text(status.main_peer().map_or("StandAlone", |peer| peer.connection_name())),
             gauge(resource.copies() as u64),
             gauge(resource.out_of_sync_kib().div_ceil(1024)),
             truth(resource.is_split_brain()),

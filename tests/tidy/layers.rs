@@ -28,7 +28,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "daemon",
         &["model", "io", "metadata", "wire", "config", "control", "replica", "engine", "cluster", "manager", "watch"],
     ),
-    // `cli` reaches the daemon only through `control`. It uses `engine` for offline metadata and limits, `wire` for
+    // `cli` reaches the daemon only through `control`. It uses `engine` for offline metadata, `wire` for
     // algorithm names, and `manager` for block devices and agent metadata, none of which need a daemon.
     (
         "cli",
@@ -45,7 +45,6 @@ const LAYERS: &[(&str, &[&str])] = &[
             "nbd",
             "cluster",
             "engine::offline",
-            "engine::PEERS_MAX",
             "manager::Device",
             "manager::agents::AgentHost",
             "manager::agents::FrontEnd",

@@ -97,6 +97,11 @@ fn why_images_ended(status: &ResourceStatus, created: &CheckpointStatus) -> Opti
 /// Returns the reason why the peer should take the backup instead, if there is one. If two nodes are connected and at
 /// least one is UpToDate, exactly one of them gets `None`.
 fn reason_to_use_peer(status: &ResourceStatus) -> Option<String> {
+    if status.peers.len() > 1 {
+        // Each node has checkpoints of its own, so only one node can continue a chain.
+        let is_serving = status.role == Role::Primary;
+        return (!is_serving).then(|| "with more than two hosts, the Primary takes the backup".to_owned());
+    }
     let peer = status.peers.first()?;
     let is_peer_usable = peer.is_connected() && peer.volumes.iter().all(|it| it.peer_disk == DiskState::UpToDate);
     let is_local_usable = status.volumes.iter().all(|it| it.disk == DiskState::UpToDate);

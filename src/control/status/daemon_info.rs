@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::control::copies::CopyStatus;
+
 /// The reply to `version` with the option `json`. A daemon that lacks the option refuses it, and the facts stay unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
@@ -19,6 +21,9 @@ pub(crate) struct DaemonInfo {
     pub(crate) buffered_volumes: BTreeMap<String, Vec<u16>>,
     /// The local block devices, by `RESOURCE/VOLUME`.
     pub(crate) block_devices: BTreeMap<String, Vec<BlockDevice>>,
+    /// The copies of each multi-copy resource that is up.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) copies: BTreeMap<String, CopyStatus>,
 }
 
 /// A local block device of a volume.

@@ -1,4 +1,4 @@
-//! Renders `status --json` with DRBD 9's keys in DRBD 9's order, plus `io-backend`, `buffered` and `nbd`.
+//! Renders `status --json` with DRBD 9's keys in DRBD 9's order, plus `io-backend`, `buffered`, `nbd` and `copies`.
 //!
 //! The output is an array with one object per resource. The array's brackets and commas are on lines of their own,
 //! because line-oriented parsers rely on that.
@@ -6,6 +6,7 @@
 use super::{
     BlockDevice, DaemonInfo, PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus,
 };
+use crate::control::copies::CopyStatus;
 use crate::model::state::ConnectionState;
 use core::net::SocketAddr;
 use serde::Serialize;
@@ -46,11 +47,15 @@ struct Resource<'a> {
     io_backend: Option<&'a str>,
     devices: Vec<Device<'a>>,
     connections: Vec<Connection<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    copies: Option<&'a CopyStatus>,
 }
 
 impl<'a> Resource<'a> {
     fn of(status: &'a ResourceStatus, daemon: &'a DaemonInfo) -> Self {
         let buffered = daemon.buffered_volumes.get(&status.name).map(Vec::as_slice);
+        let copies = daemon.copies.get(&status.name);
+        let lacks_copies = copies.is_some_and(|copies| copies.lacks_quorum);
         Self {
             name: &status.name,
             node_id: status.node_id,
@@ -58,8 +63,8 @@ impl<'a> Resource<'a> {
             suspended: status.suspended.any(),
             suspended_user: status.suspended.user,
             suspended_no_data: status.suspended.no_data,
-            suspended_fencing: status.suspended.fencing,
-            suspended_quorum: false,
+            suspended_fencing: status.suspended.fencing && copies.is_none(),
+            suspended_quorum: status.suspended.fencing && copies.is_some(),
             force_io_failures: false,
             write_ordering: &status.write_ordering,
             io_backend: daemon.io_backends.get(&status.name).map(String::as_str),
@@ -67,12 +72,13 @@ impl<'a> Resource<'a> {
                 .volumes
                 .iter()
                 .map(|it| Device {
-                    quorum: !daemon.lacks_quorum,
+                    quorum: !daemon.lacks_quorum && !lacks_copies,
                     block_devices: daemon.block_devices.get(&format!("{}/{}", status.name, it.number)),
                     ..Device::of(it, buffered)
                 })
                 .collect(),
             connections: status.peers.iter().map(|peer| Connection::of(peer, status)).collect(),
+            copies,
         }
     }
 }

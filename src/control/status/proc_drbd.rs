@@ -35,7 +35,7 @@ pub fn proc_drbd(resources: &[ResourceStatus]) -> String {
 }
 
 fn entry(page: &mut String, resource: &ResourceStatus, volume: &VolumeStatus) {
-    let peer = resource.peers.first();
+    let peer = resource.main_peer();
     let peer_volume = peer.and_then(|peer| peer.volume(volume.number));
     let connection = peer_volume.map_or(ConnectionState::StandAlone, |peer_volume| peer_volume.replication);
     let is_unconfigured = connection == ConnectionState::StandAlone

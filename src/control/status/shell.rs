@@ -15,7 +15,7 @@ pub fn shell(resources: &[ResourceStatus]) -> String {
 }
 
 fn block(resource: &ResourceStatus, volume: &VolumeStatus) -> String {
-    let peer = resource.peers.first();
+    let peer = resource.main_peer();
     let peer_volume = peer.and_then(|peer| peer.volume(volume.number));
     let connection =
         peer_volume.map(|peer_volume| peer_volume.replication).filter(|state| *state >= ConnectionState::Connected);

@@ -14,7 +14,7 @@ use super::HttpServer;
 use super::access::{HttpUser, is_own_host};
 use super::body::ResponseBody;
 use crate::control::{Request, Verb};
-use crate::daemon::collector::{REPORT_CACHE_TIME, report};
+use crate::daemon::collector::{REPORT_CACHE_TIME, copies, report};
 use crate::daemon::server::ReplySink;
 use crate::daemon::{storage_status, verbs};
 use crate::watch::check::{Check, CheckScope, failure_reason, lag_bytes};
@@ -88,11 +88,15 @@ async fn route(server: &HttpServer, head: &Parts) -> Result<Response, HttpError>
     }
     match path {
         "/metrics" => {
-            let supplement = storage_status::supplement(&server.node).await;
-            let text = metrics::render_with(&*report(&server.node, REPORT_CACHE_TIME).await, &supplement);
+            let report = report(&server.node, REPORT_CACHE_TIME).await;
+            let text = metrics::render_with(&report, &storage_status::supplement(&server.node).await);
             Ok(full_response(Code::OK, "text/plain; version=0.0.4", text))
         }
         "/storage" => Ok(json(&storage_status::local_view(&server.node).await)),
+        "/copies" => {
+            report(&server.node, REPORT_CACHE_TIME).await;
+            Ok(json(&copies(&server.node).await))
+        }
         "/report" => Ok(json(&*report(&server.node, REPORT_CACHE_TIME).await)),
         "/actions" => {
             let allowed = ACTIONS.iter().filter(|_| user.as_ref().is_some_and(|user| user.is_operator));

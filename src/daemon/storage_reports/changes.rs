@@ -1,12 +1,13 @@
 //! Turns the successive states of a resource into storage events, and the latest one into a list of problems.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::report::timeline::StorageKind as Kind;
 use crate::cluster::status::Timestamp;
 use crate::cluster::storage::{StorageCondition, StorageEvent, StorageProblem};
+use crate::control::copies::VerifyStatus;
 use crate::control::split_brain::size;
-use crate::control::status::{PeerVolumeStatus, ResourceStatus, VolumeStatus};
+use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
 use crate::engine::{Observation, ObservedVolume};
 use crate::model::state::{ConnectionState as C, DiskState};
 
@@ -21,7 +22,7 @@ pub(super) struct StorageChange {
 /// What the previous observations of one resource showed.
 #[derive(Debug, Default)]
 pub(super) struct Tracker {
-    is_connected: bool,
+    connected_peers: BTreeSet<String>,
     is_split_brain: bool,
     volumes: BTreeMap<u16, TrackedVolume>,
 }
@@ -31,9 +32,12 @@ struct TrackedVolume {
     /// The disk's state while it is in use.
     disk: Option<DiskState>,
     size_sectors: u64,
-    activity: Option<SyncActivity>,
+    /// What is running with each peer.
+    activities: BTreeMap<String, Option<SyncActivity>>,
     /// What was marked as out of sync when the running verify started.
     marked_kib: u64,
+    /// Whether a verify of all copies is running.
+    is_comparing: bool,
 }
 
 /// A running resync or verify.
@@ -84,29 +88,43 @@ impl Tracker {
     /// The events between the previous observation and this one.
     pub(super) fn observe(&mut self, observation: &Observation, at: Timestamp) -> Vec<StorageChange> {
         let Observation { status, volumes } = observation;
-        let peer = status.peers.first();
-        let mut changes = ChangeCollector { status, peer: peer.map_or("", |peer| &peer.name), at, found: Vec::new() };
-        self.observe_link(observation, &mut changes);
+        let mut changes = ChangeCollector { status, peer: "", at, found: Vec::new() };
+        self.connected_peers.retain(|name| status.peers.iter().any(|peer| peer.name == *name));
+        for peer in &status.peers {
+            self.observe_link(observation, peer, &mut changes);
+        }
         for (volume, observed) in status.volumes.iter().zip(volumes) {
             let subject = format!("{}/{}", status.name, volume.number);
             let (tracked, link) = (self.volumes.entry(volume.number).or_default(), link_of(status, volume));
             tracked.observe_disk(&subject, volume, observed, link, &mut changes);
             tracked.observe_size(&subject, volume, &mut changes);
-            if let Some(link) = link {
+            tracked.observe_comparison(&subject, observed, &mut changes);
+            for peer in &status.peers {
+                let Some(link) = peer.volume(volume.number) else { continue };
+                changes.peer = &peer.name;
                 tracked.observe_activity(&subject, volume, observed, link, &mut changes);
             }
         }
         changes.found
     }
 
-    fn observe_link(&mut self, Observation { status, volumes }: &Observation, changes: &mut ChangeCollector<'_>) {
-        let Some(peer) = status.peers.first() else { return };
+    fn observe_link(
+        &mut self,
+        Observation { status, volumes }: &Observation,
+        peer: &PeerStatus,
+        changes: &mut ChangeCollector<'_>,
+    ) {
+        let was_connected = self.connected_peers.remove(&peer.name);
         // An attach repeats the handshake on a connection that stays up.
-        let is_connected = peer.connection >= C::Connected || (self.is_connected && peer.is_connected());
-        match (std::mem::replace(&mut self.is_connected, is_connected), is_connected) {
+        let is_connected = peer.connection >= C::Connected || (was_connected && peer.is_connected());
+        self.connected_peers.extend(is_connected.then(|| peer.name.clone()));
+        match (was_connected, is_connected) {
             (false, true) => changes.add(Kind::LinkConnected, &status.name, &peer.name),
             (true, false) => {
-                changes.add(Kind::LinkLost, &status.name, peer.reason.as_deref().unwrap_or(peer.connection.name()));
+                let reason = peer.reason.as_deref().unwrap_or(peer.connection.name());
+                let detail =
+                    if status.peers.len() > 1 { [peer.name.as_str(), reason].join(": ") } else { reason.to_owned() };
+                changes.add(Kind::LinkLost, &status.name, &detail);
             }
             _ => {}
         }
@@ -162,11 +180,17 @@ impl TrackedVolume {
         changes: &mut ChangeCollector<'_>,
     ) {
         let activity = SyncActivity::of(link.replication);
-        let before = std::mem::replace(&mut self.activity, activity);
+        let before = self.activities.insert(changes.peer.to_owned(), activity).flatten();
         if before == activity {
             return;
         }
-        let is_in_sync = link.replication >= C::Connected && [volume.disk, link.peer_disk] == [DiskState::UpToDate; 2];
+        // With several peers, an asynchronous copy ends its resync as Outdated, and the source may be diskless.
+        let is_current = |disk| disk == DiskState::UpToDate;
+        let is_complete = changes.status.peers.len() > 1
+            && link.out_of_sync_kib == 0
+            && ![volume.disk, link.peer_disk].contains(&DiskState::Inconsistent);
+        let is_in_sync =
+            link.replication >= C::Connected && (is_complete || is_current(volume.disk) && is_current(link.peer_disk));
         match before {
             Some(SyncActivity::Resync { is_source }) => {
                 let kind = if is_in_sync { Kind::ResyncFinished } else { Kind::ResyncInterrupted };
@@ -188,6 +212,18 @@ impl TrackedVolume {
         }
     }
 
+    /// Reports the end of a verify of a multi-copy volume.
+    fn observe_comparison(&mut self, subject: &str, observed: &ObservedVolume, changes: &mut ChangeCollector<'_>) {
+        let is_running = observed.verify.as_ref().is_some_and(|verify| verify.is_running);
+        if std::mem::replace(&mut self.is_comparing, is_running) && !is_running {
+            let ended = observed.verify.as_ref().filter(|verify| verify.error.is_none());
+            let kib = ended.map_or(0, VerifyStatus::differing_kib);
+            if let Some((kind, result)) = self.verify_result(ended.is_some(), observed, kib) {
+                changes.add(kind, subject, &result);
+            }
+        }
+    }
+
     /// `None` for new differences: their own report adds the event (`daemon::differences`).
     fn verify_result(&self, is_complete: bool, observed: &ObservedVolume, kib: u64) -> Option<(Kind, String)> {
         Some(match kib {
@@ -201,12 +237,13 @@ impl TrackedVolume {
 }
 
 fn link_of<'a>(status: &'a ResourceStatus, volume: &VolumeStatus) -> Option<&'a PeerVolumeStatus> {
-    status.peers.first()?.volume(volume.number)
+    status.main_peer()?.volume(volume.number)
 }
 
 /// The current problems of a resource.
 pub(super) fn condition(Observation { status, volumes }: &Observation) -> StorageCondition {
-    let peer = status.peers.first();
+    let peer = status.peers.iter().find(|peer| peer.connection < C::Connected).or(status.main_peer());
+    let is_asynchronous = volumes.iter().any(|volume| volume.is_asynchronous);
     let mut problems = Vec::new();
     if volumes.iter().any(|volume| volume.is_split_brain) {
         problems.push(StorageProblem::SplitBrain);
@@ -219,6 +256,7 @@ pub(super) fn condition(Observation { status, volumes }: &Observation) -> Storag
             (state.number, link_of(status, state).and_then(|link| SyncActivity::of(link.replication)));
         problems.push(match state.disk {
             DiskState::UpToDate => continue,
+            DiskState::Outdated if is_asynchronous => continue,
             disk if disk <= DiskState::Failed => StorageProblem::NoDisk { volume, reason: state.reason.clone() },
             _ if activity == Some(SyncActivity::Resync { is_source: false }) => StorageProblem::Resync { volume },
             disk => StorageProblem::NotUpToDate { volume, disk: disk.name().into() },

@@ -1,7 +1,7 @@
 //! The sockets between this node and its peers: connecting, sending, receiving and closing.
 //!
 //! Each local address has one listener (`listener`). An incoming connection is identified by its source address
-//! alone, and is closed unread if that is not a peer's. The replica interprets the bytes, and determines which socket
+//! and its listener, and is closed unread if that address is not a peer's. The replica interprets the bytes, and determines which socket
 //! carries which stream.
 //!
 //! Invariants: socket ids are never reused. After the replica closes a socket, it receives no more events for it. If a
@@ -36,6 +36,7 @@ use crate::replica::action::Closing;
 use crate::replica::event::Event;
 
 /// The maximum number of peer sockets. A connection has two, and briefly a few more when attempts cross or fail.
+/// The limit applies to each peer.
 const SOCKETS_MAX: usize = 64;
 
 /// The timeout for a TLS handshake, the same as between cluster members.
@@ -67,6 +68,7 @@ struct Dial {
 
 #[derive(Debug)]
 struct PeerSocket {
+    peer: usize,
     stream: Stream,
     is_throttled: bool,
     /// Whether the replica knows this socket and should receive its events.
@@ -135,6 +137,11 @@ impl PeerLinks {
         self.apply_addresses(peers, Duration::ZERO)
     }
 
+    /// Sets the connect timeout for each peer.
+    pub(in crate::engine) fn set_connect_timeouts(&mut self, timeouts: Vec<Duration>) {
+        self.connect_timeouts = timeouts;
+    }
+
     fn apply_addresses(&mut self, peers: &[PeerAddresses], timeout: Duration) -> Result<(), SocketError> {
         let mut new: BTreeMap<u64, PeerListener> = BTreeMap::new();
         for peer in peers {
@@ -169,19 +176,30 @@ impl PeerLinks {
         &mut self,
         number: u64,
         completion: Completion,
+        is_expected: impl Fn(usize) -> bool,
         now: Instant,
         ring: &mut Ring,
         events: &mut VecDeque<Event>,
     ) {
-        let listener = self.listeners.get_mut(&number);
-        if let Some(connection) = listener.and_then(|listener| listener.on_accepted(completion, ring)) {
-            self.adopt(connection, now, events);
+        let Some(listener) = self.listeners.get_mut(&number) else { return };
+        let local = listener.address;
+        if let Some(connection) = listener.on_accepted(completion, ring) {
+            self.adopt(connection, local, is_expected, now, events);
         }
     }
 
-    fn adopt(&mut self, connection: OwnedFd, now: Instant, events: &mut VecDeque<Event>) {
+    fn adopt(
+        &mut self,
+        connection: OwnedFd,
+        local: SocketAddr,
+        is_expected: impl Fn(usize) -> bool,
+        now: Instant,
+        events: &mut VecDeque<Event>,
+    ) {
         let Ok(address) = tcp::peer_address(&connection) else { return };
-        let Some(peer) = self.peers.iter().position(|peer| is_same_host(peer.peer.ip(), address.ip())) else {
+        // Peers can share an IP address if they use different listeners, or if one of them has left the copy set.
+        let candidates = (0..self.peers.len()).filter(|peer| is_same_host(self.peers[*peer].peer.ip(), address.ip()));
+        let Some(peer) = candidates.max_by_key(|peer| (self.peers[*peer].mine == local, is_expected(*peer))) else {
             tracing::warn!(%address, "closed a connection from an unknown address");
             self.rejection = Some(format!(
                 "a connection from {} was rejected: that is not the peer's configured address",
@@ -189,7 +207,7 @@ impl PeerLinks {
             ));
             return;
         };
-        if self.sockets.len() >= SOCKETS_MAX {
+        if self.sockets.values().filter(|socket| socket.peer == peer).count() >= SOCKETS_MAX {
             tracing::warn!(%address, limit = SOCKETS_MAX, "a connection was closed: there are too many");
             return;
         }
@@ -213,7 +231,7 @@ impl PeerLinks {
             stream.start_tls(connection);
             UnverifiedPeer { origin, name, until: now + HANDSHAKE_TIMEOUT }
         });
-        self.sockets.insert(id, PeerSocket { stream, is_throttled: false, is_known, unverified });
+        self.sockets.insert(id, PeerSocket { peer, stream, is_throttled: false, is_known, unverified });
         origin.event(Ok(SocketId(id))).filter(|_| is_known)
     }
 
@@ -240,9 +258,13 @@ impl PeerLinks {
         }
     }
 
-    /// Whether the replica has at least one socket, and all of its sockets use TLS.
-    pub(in crate::engine) fn are_encrypted(&self) -> bool {
-        self.sockets.values().filter(|socket| socket.is_known).map(|socket| socket.stream.tls_session().is_some()).min()
+    /// Whether the replica has at least one socket to a peer, and all of those use TLS.
+    pub(in crate::engine) fn are_encrypted(&self, peer: usize) -> bool {
+        self.sockets
+            .values()
+            .filter(|socket| socket.is_known && socket.peer == peer)
+            .map(|socket| socket.stream.tls_session().is_some())
+            .min()
             == Some(true)
     }
 

@@ -1,6 +1,7 @@
 //! Passes requests about verify's differences to the machine, and reports when their size changes.
 
 use super::{ResourceLoop, StopPhase, stopping_refusal};
+use crate::control::copies::CopyStatus;
 use crate::engine::handle::{DifferenceWatcher, ReplyCallback};
 use crate::model::ids::CommandId;
 use crate::replica::{DifferenceRequest, Differences};
@@ -44,8 +45,22 @@ impl ResourceLoop {
 
     /// Called after each pass of the loop.
     pub(super) fn report_differences(&mut self) {
-        if let Some(watcher) = &mut self.difference_watcher
+        if self.multi_copy.is_none()
             && let Some(bytes) = self.resource.settled_difference_bytes()
+        {
+            self.report_difference_bytes(bytes);
+        }
+    }
+
+    /// Reports the findings of a multi-copy resource, unless a verify is running.
+    pub(super) fn report_findings(&mut self, status: &CopyStatus) {
+        if !status.verify.iter().any(|verify| verify.is_running) {
+            self.report_difference_bytes(status.verify.iter().map(|verify| verify.differing_kib() * 1024).sum());
+        }
+    }
+
+    fn report_difference_bytes(&mut self, bytes: u64) {
+        if let Some(watcher) = &mut self.difference_watcher
             && watcher.last_sent.replace(bytes) != Some(bytes)
         {
             (watcher.notify)(bytes);

@@ -3,6 +3,7 @@
 //! Polling the status would miss a short resync, so the loop compares a few fields after each pass.
 
 use super::{ResourceLoop, StopPhase};
+use crate::control::copies::VerifyStatus;
 use crate::control::status::ResourceStatus;
 use crate::replica::VolumeCondition;
 
@@ -24,6 +25,10 @@ pub(crate) struct ObservedVolume {
     pub(crate) error: Option<String>,
     /// Whether an operator's `detach` removed the disk.
     pub(crate) was_detached: bool,
+    /// Whether this is an asynchronous copy of a multi-copy resource, which is Outdated by design.
+    pub(crate) is_asynchronous: bool,
+    /// The running or last verify of a multi-copy volume.
+    pub(crate) verify: Option<VerifyStatus>,
 }
 
 /// Called on the resource's thread. It is dropped when that thread ends.
@@ -32,36 +37,52 @@ pub(crate) type ObserverCallback = Box<dyn FnMut(Observation) + Send>;
 pub(super) struct Observer {
     notify: ObserverCallback,
     last_conditions: Vec<VolumeCondition>,
+    /// Whether to notify even if the conditions are the same.
+    is_stale: bool,
 }
 
 impl Observer {
     pub(super) fn new(notify: ObserverCallback) -> Self {
-        Self { notify, last_conditions: Vec::new() }
+        Self { notify, last_conditions: Vec::new(), is_stale: false }
     }
 }
 
 impl ResourceLoop {
+    /// Notifies the observer after this pass. The conditions cover only one peer, and not the copy set.
+    pub(super) fn refresh_observer(&mut self) {
+        self.observer.iter_mut().for_each(|observer| observer.is_stale = true);
+    }
+
     /// Called after each pass of the loop. The steps of `down` are not reported.
     pub(super) fn notify_observer(&mut self) {
         let is_running = matches!(self.stopping, StopPhase::Running) && !self.reasons.is_going_down();
         let Some(observer) = self.observer.as_ref().filter(|_| is_running) else { return };
-        if self.resource.conditions().eq(observer.last_conditions.iter().copied()) {
+        if !observer.is_stale && self.resource.conditions().eq(observer.last_conditions.iter().copied()) {
             return;
         }
         let conditions: Vec<VolumeCondition> = self.resource.conditions().collect();
+        let copies = self.resource.copy_status(self.now);
+        let is_asynchronous = copies
+            .iter()
+            .flat_map(|it| &it.copies)
+            .any(|it| it.node == self.spec.settings.node_name && it.is_asynchronous);
         let observed = |(index, condition): (usize, &VolumeCondition)| {
+            let number = self.spec.settings.volumes[index].number.0;
             let was_detached = self.reasons.is_detached(index);
             ObservedVolume {
                 is_split_brain: condition.is_split_brain,
                 was_verified: condition.verified != observer.last_conditions.get(index).and_then(|seen| seen.verified),
                 error: self.reasons.of(index).filter(|_| !was_detached).map(str::to_owned),
                 was_detached,
+                is_asynchronous,
+                verify: copies.iter().flat_map(|it| &it.verify).find(|it| it.volume == number).cloned(),
             }
         };
         let volumes = conditions.iter().enumerate().map(observed).collect();
+        copies.iter().for_each(|copies| self.report_findings(copies));
         let status = self.status();
         if let Some(observer) = &mut self.observer {
-            observer.last_conditions = conditions;
+            (observer.last_conditions, observer.is_stale) = (conditions, false);
             (observer.notify)(Observation { status, volumes });
         }
     }

@@ -28,6 +28,7 @@ pub(crate) struct VolumeCondition {
     pub(crate) is_split_brain: bool,
     /// When a verify of every block last ended.
     pub(crate) verified: Option<Instant>,
+    verify_of_copies: Option<(bool, bool)>,
 }
 
 impl Resource {
@@ -40,6 +41,7 @@ impl Resource {
             is_suspended: self.suspended,
             is_split_brain: self.split_brain(index.0).is_some(),
             verified: self.verified_at(index),
+            verify_of_copies: self.is_multi_copy().then(|| self.copies.verify_condition(index)),
         })
     }
 
@@ -54,7 +56,7 @@ impl Resource {
             suspended: Suspended {
                 user: self.suspended,
                 no_data: self.suspended_no_data,
-                fencing: self.lease.gate().is_frozen(),
+                fencing: self.lease.gate().is_frozen() || self.is_below_minimum(),
             },
             is_granted: self.lease.gate().is_managed(),
             write_ordering: if self.volumes.iter().all(|volume| volume.settings.disk_flushes) {

@@ -98,7 +98,9 @@ fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
             restore_data_command(status),
         ));
     }
-    if status.suspended.fencing && status.is_granted {
+    if status.peers.len() > 1 {
+        // The status of the copies explains why replies are held.
+    } else if status.suspended.fencing && status.is_granted {
         found.push(explanation(
             "application I/O is suspended: a copy is lost, and the cluster still lists it as in sync",
             "an acknowledged write must be on every in-sync copy, and removing a copy from that set needs quorum",

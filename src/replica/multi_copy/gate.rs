@@ -51,10 +51,15 @@ impl Resource {
         self.copies.view.as_ref().is_some_and(|view| view.lacks_quorum)
     }
 
+    /// True if this node is Primary, and holds its replies until more copies are reachable.
+    pub(in crate::replica) fn is_below_minimum(&self) -> bool {
+        self.lease.gate().lacks_copies() && self.lacks_quorum()
+    }
+
     /// Applies `on-no-quorum io-error` to the requests that wait at the gate. Called in each pass.
     pub(super) fn fail_requests_without_quorum(&mut self) {
         let fails = self.copies.options.as_ref().is_some_and(|options| options.fails_without_quorum);
-        if !(fails && self.lease.gate().lacks_copies() && self.lacks_quorum()) {
+        if !(fails && self.is_below_minimum()) {
             return;
         }
         self.lease.fail_held_replies(&mut self.out, RequestError::NoData);

@@ -104,6 +104,13 @@ impl Resource {
         });
     }
 
+    /// Changes `on-no-quorum`, as [`Self::handle`] takes an event. Whether the resource runs alone cannot change.
+    pub(crate) fn set_fails_without_quorum(&mut self, now: Instant, fails: bool, actions: &mut Vec<Action>) {
+        self.handle_call(now, actions, |resource| {
+            resource.copies.options.iter_mut().for_each(|options| options.fails_without_quorum = fails);
+        });
+    }
+
     /// Runs `call` as [`Self::handle`] runs an event.
     fn handle_call<T>(&mut self, now: Instant, actions: &mut Vec<Action>, call: impl FnOnce(&mut Self) -> T) -> T {
         self.out.now = now;

@@ -84,6 +84,12 @@ impl MultiCopyState {
         self.wants_connections = false;
     }
 
+    /// Whether a verify or repair of the volume is running, and whether there are findings.
+    pub(in crate::replica) fn verify_condition(&self, volume: VolumeIndex) -> (bool, bool) {
+        let verify = &self.volumes[volume].verify;
+        (verify.is_running() || verify.repair.is_some(), !verify.findings.is_empty())
+    }
+
     /// When a verify of every block of the volume last ended.
     pub(in crate::replica) fn verified_at(&self, volume: VolumeIndex) -> Option<Instant> {
         self.volumes[volume].verify.completed_at

@@ -10,6 +10,14 @@ tests:
       - { series: 'shimai_resync_paused{name="held"}', values: 1+0x20 }
       - { series: 'shimai_verify_differences_bytes{name="differs"}', values: 4096+0x20 }
       - { series: 'shimai_verify_differences_bytes{name="equal"}', values: 0+0x20 }
+      - { series: 'shimai_copy_outvoted_bytes{name="three",copy="c"}', values: 4096+0x20 }
+      - { series: 'shimai_copy_lag_seconds{name="three",copy="near"}', values: 0.2+0x20 }
+      - { series: 'shimai_copy_lag_seconds{name="three",copy="far"}', values: 0+60x20 }
+      - { series: 'shimai_copy_marked_bytes{name="three",copy="near"}', values: 0+0x20 }
+      - { series: 'shimai_copy_marked_bytes{name="three",copy="far"}', values: 4096+0x20 }
+      - { series: 'drbd_resource_role{name="three",drbd_resource_role="Primary"}', values: 1+0x20 }
+      - { series: 'shimai_copies_quorum{name="three"}', values: 1+0x20 }
+      - { series: 'shimai_copies_quorum{name="few"}', values: 1 0+0x20 }
       # Time begins at 0 here, so these drills are 104 and 92 days ago.
       - { series: 'shimai_drill_last_timestamp_seconds{cluster_name="idle"}', values: -9000000+0x20 }
       - { series: 'shimai_drill_last_timestamp_seconds{cluster_name="keen",instance="a"}', values: -9000000+0x20 }
@@ -24,6 +32,10 @@ tests:
         exp_samples:
           - { labels: '{alertname="ShimaiResyncStuck",name="stuck"}', value: 1 }
           - { labels: '{alertname="ShimaiCopiesDiffer",name="differs"}', value: 1 }
+          - { labels: '{alertname="ShimaiCopiesDiffer",name="three",copy="c"}', value: 1 }
+          - { labels: '{alertname="ShimaiCopyLag",name="three",copy="far"}', value: 1 }
+          - { labels: '{alertname="ShimaiCopyOutOfSync",name="three",copy="far"}', value: 1 }
+          - { labels: '{alertname="ShimaiBelowMinimum",name="few"}', value: 1 }
           - { labels: '{alertname="ShimaiLastDrill",cluster_name="idle"}', value: 1 }
           - { labels: '{alertname="ShimaiNoQuorum",instance="a"}', value: 1 }
           - { labels: '{alertname="ShimaiNodeSilent",instance="b"}', value: 1 }

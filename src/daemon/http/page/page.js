@@ -76,7 +76,7 @@ function side(name, role, disks) {
     disks.map(([label, disk]) => make('p', {}, `${label} `, make('span', { class: mood(disk) }, disk))));
 }
 
-function pair({ node_name, role, volumes, peers: [peer] }) {
+function pair({ node_name, role, volumes }, peer) {
   const own = side(node_name, role, volumes.map(it => [`volume ${it.number}, ${size(it.size_sectors * 512)}:`, it.disk]));
   if (!peer) return own;
   const mood = peer.role === 'Unknown' ? 'bad' : peer.connection === 'Connected' ? 'good' : 'busy';
@@ -118,12 +118,23 @@ function plots(history) {
   }));
 }
 
-function resource({ status, vitals }) {
-  const links = status.peers[0]?.volumes ?? [];
+function copies(status) {
+  const state = it => it['is-diskless'] ? ['', 'diskless'] : it.reason ? ['bad', it.reason] : it['is-in-sync-set'] ? ['good', 'in sync']
+    : it['is-asynchronous'] ? ['good', 'asynchronous'] : ['busy', 'not in sync'];
+  const row = it => [it.node === status.primary ? `${it.node} (Primary)` : it.node, make('span', { class: state(it)[0] }, state(it)[1]),
+    size(it['marked-kib'] * 1024), it['is-asynchronous'] ? it['lag-ms'] === null ? 'unknown' : `${(it['lag-ms'] / 1000).toFixed(1)} s` : '–'];
+  return make('div', {}, table(['Copy', 'State', 'To resync', 'Lag'], status.copies.map(row)),
+    make('p', { class: status['lacks-quorum'] ? 'bad' : '' }, `A write needs ${status.minimum} of the copies.`));
+}
+
+function resource({ status, vitals }, copyStatus) {
+  const links = status.peers.flatMap(peer => peer.volumes);
+  const map = link => link.out_of_sync_kib || !copyStatus ? vitals.volumes[status.volumes.findIndex(it => it.number === link.number)] : { map: [] };
+  const pairs = status.peers.length ? status.peers.map(peer => pair(status, peer)) : pair(status);
   const offered = links.some(link => link.resync_suspended.user) ? 'resume-sync'
     : links.some(link => link.replication.startsWith('Sync')) ? 'pause-sync'
       : links.every(link => link.replication === 'Connected') && 'verify';
-  return section(`Resource ${status.name}`, pair(status), links.map((link, place) => differences(link, vitals.volumes[place])),
+  return section(`Resource ${status.name}`, pairs, copyStatus && copies(copyStatus), links.map(link => differences(link, map(link))),
     plots(looks.get(status.name)), make('p', {}, action(offered, status.name)));
 }
 
@@ -170,7 +181,7 @@ function remember({ at_ms: at, resources }) {
   for (const { status, vitals } of resources) {
     const history = looks.get(status.name) ?? [];
     if (history.length && state(history.at(-1).status) !== state(status)) {
-      seen.push({ at, sentence: `${status.name} is ${state(status)}`, cause: status.peers[0]?.reason });
+      seen.push({ at, sentence: `${status.name} is ${state(status)}`, cause: status.peers.find(it => it.reason)?.reason });
     }
     looks.set(status.name, [...history.slice(-HISTORY), { at, status, vitals }]);
   }
@@ -182,12 +193,12 @@ function headline(mood, words) {
   document.title = `${find('#node').textContent}: ${words}`;
 }
 
-function draw(report, storage) {
+function draw(report, storage, copyStatuses) {
   const count = report.warnings.length;
   find('#node').textContent = report.node;
   headline(count ? 'busy' : 'good', count ? `${count} warning${count > 1 ? 's' : ''}` : 'All is well');
   const parts = [warnings(report.warnings), report.cluster && cluster(report.cluster), volumes(storage.volumes), pools(storage),
-    report.resources.map(resource), timeline(report.timeline)];
+    report.resources.map(it => resource(it, new Map(Object.entries(copyStatuses)).get(it.status.name))), timeline(report.timeline)];
   update(find('#view'), make('div', { id: 'view' }, parts.map(part => make('div', {}, part))));
 }
 
@@ -200,10 +211,10 @@ async function ask(path) {
 async function look() {
   try {
     allowed ??= await ask('actions');
-    const [report, storage] = await Promise.all([ask('report'), ask('storage')]);
+    const [report, storage, copyStatuses] = await Promise.all([ask('report'), ask('storage'), ask('copies')]);
     remember(report);
     heardAt = Date.now();
-    if (!isPaused) draw(report, storage);
+    if (!isPaused) draw(report, storage, copyStatuses);
   } catch (error) {
     // An old picture must not be taken for the present.
     headline('bad', `No answer${heardAt ? ` since ${when(heardAt)}` : ''}: ${error.message}`);

@@ -1,0 +1,210 @@
+//! Derives the copy set of a multi-copy resource from its configuration: the hosts, their sites, and each site's minimum.
+//!
+//! A *site* is a group of hosts that protocol C connects. Between sites the protocol is A. A configuration that the
+//! multi-copy rules cannot run is refused here, with the way forward.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::resolve;
+use super::syntax::{Document, HostKind};
+use super::value::{Address, Fencing, Quorum, ReplicationProtocol, Resource};
+use crate::model::copies::{CopyHost, CopySet, HOSTS_MAX};
+
+/// The most peers that a host of a multi-copy resource can have.
+pub(crate) const MULTI_COPY_PEERS_MAX: usize = HOSTS_MAX - 1;
+
+impl Resource {
+    /// Whether the resource follows the multi-copy rules: it has several peers, or one peer and a `quorum`.
+    pub(crate) fn is_multi_copy(&self) -> bool {
+        self.peers.len() > 1 || (self.peers.len() == 1 && self.options.quorum != Quorum::Off)
+    }
+
+    /// Refuses the settings of this host that the multi-copy rules do not support.
+    pub(crate) fn check_multi_copy(&self) -> Result<(), String> {
+        let (name, host) = (&self.name, &self.me.name);
+        if self.peers.len() > MULTI_COPY_PEERS_MAX {
+            let count = self.peers.len() + 1;
+            return Err(format!("resource {name} has {count} hosts, and the limit is {HOSTS_MAX}; remove some"));
+        }
+        let disks = self.volumes.iter().filter(|volume| volume.disk.is_some()).count();
+        if disks != 0 && disks != self.volumes.len() {
+            return Err(format!(
+                "resource {name}: {host} has a disk for only some volumes; give it a disk for all of them, or for none"
+            ));
+        }
+        for (index, peer) in self.peers.iter().enumerate() {
+            let other = &peer.name;
+            if peer.net.protocol == ReplicationProtocol::B {
+                return Err(format!(
+                    "resource {name}: protocol B between {host} and {other} needs two hosts and no quorum; use \
+                     protocol C, or A for an asynchronous copy"
+                ));
+            }
+            if peer.net.allow_two_primaries {
+                return Err(format!(
+                    "resource {name}: two Primaries need two hosts and no quorum; set allow-two-primaries no"
+                ));
+            }
+            if peer.net.fencing != Fencing::DontCare {
+                return Err(format!(
+                    "resource {name}: a fencing policy needs two hosts and no quorum; set fencing dont-care, because \
+                     the cluster's grants protect this resource"
+                ));
+            }
+            let mut earlier = self.peers[..index].iter();
+            if let Some(twin) =
+                earlier.find(|it| it.my_address == peer.my_address && is_same_ip(&it.address, &peer.address))
+            {
+                let twin = &twin.name;
+                return Err(format!(
+                    "resource {name}: {host} cannot tell the connections of {twin} and {other} apart, because they have \
+                     the same IP address; write a connection section for each, with different ports on {host}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_diskless(&self) -> bool {
+        self.volumes.iter().all(|volume| volume.disk.is_none())
+    }
+
+    fn protocol_to(&self, other: &Self) -> Option<ReplicationProtocol> {
+        self.peers.iter().find(|peer| peer.node_id == other.me.node_id).map(|peer| peer.net.protocol)
+    }
+}
+
+fn is_same_ip(one: &Address, other: &Address) -> bool {
+    match one.ip().zip(other.ip()) {
+        Some((one, other)) => one.to_canonical() == other.to_canonical(),
+        None => one.host == other.host,
+    }
+}
+
+/// Returns the copy set of resource `name`. The site that serves is the first one.
+pub(super) fn copy_set(document: &Document, name: &str) -> Result<CopySet, String> {
+    let hosts = resolve_hosts(document, name)?;
+    check_mesh(name, &hosts)?;
+    let mut set = CopySet::default();
+    let mut shortfalls = Vec::new();
+    for (site, members) in (0..).zip(sites(name, &hosts)?) {
+        for member in &members {
+            let mut host = CopyHost::default();
+            (host.node_id, host.is_diskless, host.site) = (member.me.node_id.number(), member.is_diskless(), site);
+            set.hosts.insert(member.me.name.clone(), host);
+        }
+        let (wanted, copies) = (minimum(&members), members.iter().filter(|host| !host.is_diskless()).count());
+        shortfalls.push((wanted > copies).then_some(wanted));
+        // A number that suits the main site must not keep a smaller site from serving.
+        set.minimums.insert(site, u8::try_from(wanted.min(copies)).unwrap_or(u8::MAX));
+    }
+    if let Some(wanted) = shortfalls.into_iter().min().flatten() {
+        return Err(format!(
+            "resource {name} needs {wanted} synchronous copies for a write, and has fewer; lower quorum or \
+             quorum-minimum-redundancy"
+        ));
+    }
+    set.check().map_err(|why| format!("resource {name}: {why}"))?;
+    Ok(set)
+}
+
+/// Resolves the resource for each of its hosts, in the order of their node ids.
+fn resolve_hosts(document: &Document, name: &str) -> Result<Vec<Resource>, String> {
+    let written = document.resources.iter().find(|resource| resource.name == name);
+    let mut hosts = Vec::new();
+    for host in written.iter().flat_map(|resource| &resource.hosts) {
+        let node = match &host.kind {
+            HostKind::On(names) if names.len() == 1 => &names[0],
+            _ => {
+                return Err(format!(
+                    "resource {name}: each host must be one cluster member; write it as `on NODE`, not as floating, \
+                     stacked or a list of names"
+                ));
+            }
+        };
+        let resource = resolve::resource(document, name, node, &[]).map_err(|error| error.to_string())?;
+        resource.check_multi_copy()?;
+        hosts.push(resource);
+    }
+    hosts.sort_by_key(|host| host.me.node_id);
+    Ok(hosts)
+}
+
+/// Checks that all hosts have the same volumes, and that every copy has a connection to every other host.
+fn check_mesh(name: &str, hosts: &[Resource]) -> Result<(), String> {
+    let numbers = |host: &Resource| host.volumes.iter().map(|volume| volume.number).collect::<BTreeSet<_>>();
+    for (index, host) in hosts.iter().enumerate() {
+        for other in &hosts[index + 1..] {
+            let (first, second) = (&host.me.name, &other.me.name);
+            if numbers(host) != numbers(other) {
+                return Err(format!(
+                    "resource {name}: {first} and {second} have different volumes; give all hosts the same"
+                ));
+            }
+            if host.protocol_to(other).is_none() && !(host.is_diskless() && other.is_diskless()) {
+                return Err(format!(
+                    "resource {name} has no connection between {first} and {second}, and every copy needs one to every \
+                     other host; add a connection section, or list both in a connection-mesh"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Groups the hosts into sites, in the order of each site's first copy.
+fn sites<'a>(name: &str, hosts: &'a [Resource]) -> Result<Vec<Vec<&'a Resource>>, String> {
+    let is_synchronous = |host: &Resource, other: &Resource| host.protocol_to(other) == Some(ReplicationProtocol::C);
+    let (diskless, copies): (Vec<&Resource>, Vec<&Resource>) = hosts.iter().partition(|host| host.is_diskless());
+    let mut sites: Vec<Vec<&Resource>> = Vec::new();
+    let mut site_of = BTreeMap::new();
+    for host in copies.iter().copied().chain(diskless) {
+        let found = sites.iter().position(|site| is_synchronous(host, site[0]));
+        if found.is_none() && host.is_diskless() {
+            let node = &host.me.name;
+            return Err(format!(
+                "resource {name}: the diskless host {node} belongs to no site; connect it to all copies of one site \
+                 with protocol C"
+            ));
+        }
+        let site = found.unwrap_or(sites.len());
+        for other in &copies {
+            let Some(other_site) = site_of.get(&other.me.node_id) else { continue };
+            if is_synchronous(host, other) != (*other_site == site) {
+                let (first, second) = (&other.me.name, &host.me.name);
+                return Err(format!(
+                    "resource {name}: the protocol between {first} and {second} does not fit the other connections; use \
+                     protocol C between all hosts of a site, and A between sites"
+                ));
+            }
+        }
+        site_of.insert(host.me.node_id, site);
+        match sites.get_mut(site) {
+            Some(members) => members.push(host),
+            None => sites.push(vec![host]),
+        }
+    }
+    Ok(sites)
+}
+
+/// The number of copies that the options of a site's hosts require for a write.
+fn minimum(members: &[&Resource]) -> usize {
+    let diskless = members.iter().filter(|host| host.is_diskless()).count();
+    let count = |quorum, of: usize| match quorum {
+        Quorum::Off => 0,
+        Quorum::Majority => of / 2 + 1,
+        Quorum::All => of,
+        Quorum::Count(count) => usize::from(count),
+    };
+    let of_host = |host: &&Resource| match host.options.quorum {
+        Quorum::Off => 1,
+        quorum => {
+            let redundancy = count(host.options.quorum_minimum_redundancy, members.len() - diskless);
+            count(quorum, members.len()).saturating_sub(diskless).max(redundancy)
+        }
+    };
+    members.iter().map(of_host).fold(1, usize::max)
+}

@@ -1,0 +1,90 @@
+//! Reports the state of a resource's copies: to `status` and `why`, and to other members.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::control::copies::CopyStatus;
+use crate::control::status::ResourceStatus;
+use crate::daemon::node::Node;
+use crate::daemon::running::RunningResource;
+use crate::daemon::{member_calls, volumes};
+use crate::manager::Manager;
+use crate::manager::consensus::MemberCall;
+use crate::model::copies::CopySet;
+use crate::replica::why::Explanation;
+use crate::watch::{Warning, copies};
+
+const TOPIC: &str = "copy-status";
+/// The timeout for another member's reply.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Asks a member for its status of a resource's copies. `None` if it does not run that resource with multi-copy rules.
+pub(in crate::daemon) async fn copy_status_on(
+    manager: &Manager,
+    node: &str,
+    resource: &str,
+) -> Result<Option<CopyStatus>, String> {
+    member_calls::ask(manager, node, TOPIC, &resource, CALL_TIMEOUT).await
+}
+
+/// Replies to the call of [`copy_status_on`], and returns any other call.
+pub(in crate::daemon) fn serve_call(node: &Arc<Node>, call: MemberCall) -> Option<MemberCall> {
+    let Some(name) = member_calls::parse::<String>(&call.body, TOPIC) else { return Some(call) };
+    let running = node.find(&name);
+    tokio::spawn(async move {
+        let status = match running {
+            Some(running) => running.copy_status().await.map_err(|error| error.to_string()),
+            None => Ok(None),
+        };
+        member_calls::reply(call, status);
+    });
+    None
+}
+
+/// The lines that `status` prints about the copies of multi-copy resources.
+pub(in crate::daemon) async fn status_lines(node: &Node, statuses: &[ResourceStatus]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for running in statuses.iter().filter_map(|status| node.find(&status.name)) {
+        if let Ok(Some(status)) = running.copy_status().await {
+            lines.extend(copies::status_lines(running.name(), &status));
+        }
+    }
+    lines
+}
+
+/// Explains what is wrong with the copies of a resource, or with its configuration file.
+pub(in crate::daemon) async fn explain(node: &Node, running: &RunningResource) -> Vec<Explanation> {
+    let status = running.copy_status().await.ok().flatten();
+    let warnings = status.iter().flat_map(|status| copies::warnings(running.name(), status));
+    let mut found: Vec<_> =
+        warnings.map(|Warning { fact, rule, command, .. }| Explanation { fact, rule, command }).collect();
+    found.extend(configuration_mismatch(node, running));
+    found
+}
+
+/// Compares a `.res` resource with the copy set in the cluster's log.
+fn configuration_mismatch(node: &Node, running: &RunningResource) -> Option<Explanation> {
+    let name = running.name();
+    let state = node.try_manager().filter(|_| volumes::definition_path(node, name).is_none())?.consensus().latest();
+    let recorded = &state.grants.copies(name)?.set;
+    if !running.is_multi_copy() {
+        return Some(Explanation {
+            fact: "the configuration file has two hosts and no quorum, but the cluster has recorded a copy set".into(),
+            rule: "a resource does not connect and is not promoted while its rules differ from the cluster's".into(),
+            command: Some(format!("shimai primary --force {name}    (to keep this node's data; or restore the file)")),
+        });
+    }
+    let written = node.config_for(name).ok()?.copy_set(name).ok()?;
+    (!is_same_layout(&written, recorded)).then(|| Explanation {
+        fact: "the hosts, sites or minimum in the configuration file differ from those that the cluster has recorded"
+            .into(),
+        rule: "the first primary --force records the copy set, and only the volume commands change it".into(),
+        command: Some(format!("shimai volume adopt {name}    (after restoring the file)")),
+    })
+}
+
+/// The site that serves is not compared, because a force changes it.
+fn is_same_layout(written: &CopySet, recorded: &CopySet) -> bool {
+    written.hosts == recorded.hosts
+        && written.hosts.values().all(|host| written.minimum(host.site) == recorded.minimum(host.site))
+}

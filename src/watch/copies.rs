@@ -1,0 +1,149 @@
+//! Describes the copies of a multi-copy resource, for `status`, `why` and the warnings of a report.
+
+#[cfg(test)]
+mod tests;
+
+use super::Warning;
+use crate::control::copies::{CopyDetail, CopyStatus, VerifyStatus};
+use crate::control::split_brain::size;
+
+impl CopyStatus {
+    /// The hosts that have a disk.
+    pub(crate) fn disks(&self) -> impl Iterator<Item = &CopyDetail> {
+        self.copies.iter().filter(|copy| !copy.is_diskless)
+    }
+
+    /// The size of the in-sync set.
+    pub(crate) fn in_sync_count(&self) -> usize {
+        self.disks().filter(|copy| copy.is_in_sync_set).count()
+    }
+}
+
+/// The lines that `status` prints: a summary, and one line for each copy that is not a current member of the in-sync set.
+pub(crate) fn status_lines(name: &str, status: &CopyStatus) -> Vec<String> {
+    if status.copies.is_empty() {
+        return status.problem.iter().map(|problem| format!("{name}: {problem}")).collect();
+    }
+    let (in_sync, listed, minimum) = (status.in_sync_count(), status.disks().count(), status.minimum);
+    let mut lines =
+        vec![format!("{name}: {in_sync} of {listed} copies are in the in-sync set; the minimum is {minimum}")];
+    lines.extend(status.disks().filter_map(copy_fact).map(|fact| format!("{name}: {fact}")));
+    for verify in &status.verify {
+        let (number, percent) = (verify.volume, verify.done_percent);
+        lines.extend(verify.is_running.then(|| format!("{name}/{number}: verify is {percent} % done")));
+        lines.extend(findings(verify).into_iter().map(|fact| format!("{name}/{number}: warning: {fact}")));
+    }
+    lines
+}
+
+fn copy_fact(copy: &CopyDetail) -> Option<String> {
+    let (node, amount) = (&copy.node, size(copy.marked_kib * 1024));
+    Some(match copy.lag_ms {
+        Some(lag_ms) if copy.is_asynchronous => {
+            let seconds = seconds(lag_ms);
+            format!("the asynchronous copy on {node} is {seconds} s behind")
+        }
+        None if copy.is_asynchronous => {
+            format!("the copy on {node} is asynchronous; its lag is not known on this node")
+        }
+        _ if copy.is_synchronized == Some(false) && copy.marked_kib > 0 => {
+            format!("the copy on {node} needs a resync of {amount}")
+        }
+        _ if !copy.is_in_sync_set => format!("the copy on {node} is not in the in-sync set"),
+        _ => return None,
+    })
+}
+
+fn seconds(milliseconds: u64) -> String {
+    format!("{}.{}", milliseconds / 1000, milliseconds % 1000 / 100)
+}
+
+/// What a verify has found, one sentence each.
+pub(crate) fn findings(verify: &VerifyStatus) -> Vec<String> {
+    let outvoted = verify.outvoted_kib.iter().filter(|(_, kib)| **kib > 0).map(|(node, kib)| {
+        let amount = size(kib * 1024);
+        format!("the copy on {node} is outvoted: {amount} differ from the majority")
+    });
+    let amount = size(verify.undecided_kib * 1024);
+    let undecided =
+        (verify.undecided_kib > 0).then(|| format!("{amount} differ between the copies, without a majority"));
+    outvoted.chain(undecided).collect()
+}
+
+/// The problems of a resource's copies, the most urgent first.
+pub(crate) fn warnings(name: &str, status: &CopyStatus) -> Vec<Warning> {
+    let mut found = Vec::new();
+    let mut warn = |fact: String, rule: &str, command: Option<String>| {
+        found.push(Warning { subject: name.to_owned(), fact, rule: rule.to_owned(), command });
+    };
+    let why_on = |node: &str| Some(format!("shimai why {name}    (on {node})"));
+    if let Some(problem) = &status.problem {
+        let rule = "the cluster's record of the copies decides which of them connect and which may serve";
+        warn(problem.clone(), rule, Some("shimai status".to_owned()));
+    }
+    if status.lacks_quorum {
+        let minimum = status.minimum;
+        warn(
+            format!("fewer than {minimum} copies are in sync and reachable, so no write is acknowledged"),
+            "a write needs the minimum of copies; on-no-quorum decides whether requests wait or fail",
+            Some(format!("shimai status {name}    (then bring back a node or a disk)")),
+        );
+    }
+    for node in &status.awaited {
+        warn(
+            format!("replies to clients wait for the copy on {node}"),
+            "a copy of the in-sync set must have every acknowledged write, until the cluster removes it from that set",
+            why_on(node),
+        );
+    }
+    for copy in status.disks() {
+        let node = &copy.node;
+        match &copy.reason {
+            Some(reason) => warn(
+                format!("the copy on {node} is not synchronized: {reason}"),
+                "the Primary resyncs each copy that is connected and has a usable disk",
+                why_on(node),
+            ),
+            None if !copy.is_in_sync_set && !copy.is_asynchronous && status.in_sync_count() > 0 => warn(
+                format!("the copy on {node} is not in the in-sync set"),
+                "a copy joins the in-sync set when its resync has finished, and cannot take over before",
+                Some(format!("shimai wait-sync {name}    (on {node})")),
+            ),
+            None => {}
+        }
+    }
+    for verify in &status.verify {
+        for fact in findings(verify) {
+            let rule = "a failover would change what applications read";
+            warn(fact, rule, Some(format!("shimai repair {name}/{}", verify.volume)));
+        }
+    }
+    found
+}
+
+/// What `primary --force` on node `own` would discard. `None` if that copy has every acknowledged write.
+pub(crate) fn force_warning(name: &str, own: &str, status: &CopyStatus) -> Option<String> {
+    let copy = status.copies.iter().find(|copy| copy.node == own).filter(|copy| !copy.is_in_sync_set)?;
+    let others: Vec<&str> = status.disks().filter(|it| it.is_in_sync_set).map(|it| it.node.as_str()).collect();
+    if others.is_empty() {
+        return None;
+    }
+    let others = others.join(", ");
+    Some(match copy.lag_ms {
+        Some(lag_ms) if copy.is_asynchronous => {
+            let seconds = seconds(lag_ms);
+            format!(
+                "{name}: the asynchronous copy on {own} is at most {seconds} s behind; this will discard the writes \
+                 of that time, which only these nodes have: {others}"
+            )
+        }
+        None if copy.is_asynchronous => format!(
+            "{name}: the lag of the asynchronous copy on {own} is unknown; this will discard the writes that only these \
+             nodes have: {others}"
+        ),
+        _ => format!(
+            "{name}: the copy on {own} is not in the in-sync set; this will discard the writes that only these nodes \
+             have: {others}"
+        ),
+    })
+}

@@ -1,0 +1,67 @@
+//! Tests of the texts and metrics about copies.
+
+use super::*;
+use crate::watch::Report;
+use crate::watch::metrics::{Supplement, render_with};
+
+/// Two synchronous copies, an asynchronous one, and a diskless host.
+fn healthy() -> CopyStatus {
+    let copy = |node: &str| CopyDetail { node: node.into(), is_synchronized: Some(true), ..CopyDetail::default() };
+    let copies = vec![
+        CopyDetail { is_in_sync_set: true, ..copy("a") },
+        CopyDetail { is_in_sync_set: true, ..copy("b") },
+        CopyDetail { is_asynchronous: true, site: 1, lag_ms: Some(1250), ..copy("far") },
+        CopyDetail { is_diskless: true, ..copy("client") },
+    ];
+    CopyStatus { primary: Some("a".into()), minimum: 2, copies, ..CopyStatus::default() }
+}
+
+#[test]
+fn asynchronous_copy_and_diskless_host_are_no_problem() {
+    assert_eq!(warnings("r", &healthy()), []);
+    assert_eq!(
+        status_lines("r", &healthy()),
+        [
+            "r: 2 of 3 copies are in the in-sync set; the minimum is 2",
+            "r: the asynchronous copy on far is 1.2 s behind"
+        ]
+    );
+}
+
+#[test]
+fn warnings_name_the_copy_that_holds_replies_and_the_outvoted_one() {
+    let verify = VerifyStatus { outvoted_kib: [("b".into(), 8)].into(), ..VerifyStatus::default() };
+    let status = CopyStatus { awaited: vec!["b".into()], verify: vec![verify], ..healthy() };
+    let facts: Vec<String> = warnings("r", &status).into_iter().map(|warning| warning.fact).collect();
+    assert_eq!(
+        facts,
+        ["replies to clients wait for the copy on b", "the copy on b is outvoted: 8 KiB differ from the majority"]
+    );
+}
+
+#[test]
+fn force_warns_only_outside_the_in_sync_set_and_gives_the_lag() {
+    let mut status = healthy();
+    assert_eq!(force_warning("r", "b", &status), None);
+    let warning = force_warning("r", "far", &status).unwrap();
+    assert!(warning.contains("at most 1.2 s behind") && warning.ends_with("a, b"), "{warning}");
+    status.copies[2].lag_ms = None;
+    assert!(force_warning("r", "far", &status).unwrap().contains("is unknown"));
+    status.copies.iter_mut().for_each(|copy| copy.is_in_sync_set = false);
+    assert_eq!(force_warning("r", "a", &status), None, "a new resource has nothing to lose");
+}
+
+#[test]
+fn metrics_count_only_hosts_with_a_disk() {
+    let supplement = Supplement { copies: [("r".into(), healthy())].into(), ..Supplement::default() };
+    let text = render_with(&Report::default(), &supplement);
+    for line in [
+        "shimai_copies_listed{name=\"r\"} 3",
+        "shimai_copies_in_sync{name=\"r\"} 2",
+        "shimai_copies_minimum{name=\"r\"} 2",
+        "shimai_copy_lag_seconds{name=\"r\",copy=\"far\"} 1.25",
+    ] {
+        assert!(text.lines().any(|found| found == line), "{line}: {text}");
+    }
+    assert!(!text.contains("client"), "{text}");
+}
