@@ -4,6 +4,7 @@
 //! For reliable figures run `SHIMAI_FAILOVER_RUNS=100 cargo test --release --test cluster -- failover --nocapture`
 //! (`cargo xtask full failover`). Times are printed but not asserted, because they depend on machine load.
 
+use crate::copy_lab::{CopyLab, THREE_COPIES};
 use crate::harness::cluster::{is_connected, is_in_sync};
 use crate::harness::configuration::RESOURCE;
 use crate::harness::pacemaker::Manager;
@@ -52,6 +53,20 @@ fn measure_shimai(mut lab: Lab, runs: usize) -> Vec<Duration> {
     gaps
 }
 
+fn measure_three_copies(runs: usize) -> Vec<Duration> {
+    let mut lab = CopyLab::unstarted(THREE_COPIES, "options { quorum majority; }").started();
+    let writer = lab.writer(82);
+    let gaps = (0..runs).map(|_| {
+        let primary = lab.serving();
+        let gap = gap(&writer, || lab.kill(primary));
+        lab.recover(|| writer.acknowledged());
+        gap
+    });
+    let gaps = gaps.collect();
+    lab.finish(writer);
+    gaps
+}
+
 fn measure_pacemaker(token: u32, runs: usize) -> Vec<Duration> {
     let mut cluster = Cluster::ready(Options { disk_mib: 32, disk: vec!["c-min-rate 0"], ..Options::default() });
     for node in cluster.nodes() {
@@ -89,20 +104,33 @@ fn measure_pacemaker(token: u32, runs: usize) -> Vec<Duration> {
     gaps
 }
 
+fn runs() -> usize {
+    std::env::var("SHIMAI_FAILOVER_RUNS").map_or(1, |text| text.parse().expect("a number of runs"))
+}
+
+#[test]
+fn failover_time_is_measured_with_two_and_three_copies() {
+    compare(&[("two copies", |runs| measure_shimai(Lab::new(), runs)), ("three copies", measure_three_copies)]);
+}
+
 #[test]
 fn failover_time_is_measured_under_shimai_and_pacemaker() {
-    let runs = std::env::var("SHIMAI_FAILOVER_RUNS").map_or(1, |text| text.parse().expect("a number of runs"));
     let candidates: [(&str, Benchmark); 4] = [
         ("shimai", |runs| measure_shimai(Lab::new(), runs)),
         ("shimai, --tight", |runs| measure_shimai(Lab::tight(), runs)),
         ("Pacemaker, token 1 s", |runs| measure_pacemaker(TOKEN, runs)),
         ("Pacemaker, token 0.33 s", |runs| measure_pacemaker(TOKEN_TIGHT, runs)),
     ];
+    // A single run shares the machine with other tests, which is too much load for the shortest token.
+    compare(&candidates[..if runs() > 1 { 4 } else { 3 }]);
+}
+
+/// Runs the benchmarks at the same time, and prints their results.
+fn compare(candidates: &[(&'static str, Benchmark)]) {
+    let runs = runs();
     let times = std::thread::scope(|scope| {
-        // A single run shares the machine with other tests, which is too much load for the shortest token.
-        let running = candidates.into_iter().take(if runs > 1 { 4 } else { 3 });
         let benchmarks: Vec<_> =
-            running.map(|(name, benchmark)| (name, scope.spawn(move || benchmark(runs)))).collect();
+            candidates.iter().map(|&(name, benchmark)| (name, scope.spawn(move || benchmark(runs)))).collect();
         benchmarks
             .into_iter()
             .map(|(name, benchmark)| (name, benchmark.join().expect("every failover completes")))

@@ -13,6 +13,8 @@ mod agent_output;
 mod agents;
 mod alerts;
 mod commands;
+mod copies;
+mod copy_lab;
 #[path = "../crash_rig/mod.rs"]
 #[allow(dead_code, reason = "the kernel torture test uses the rest")]
 mod crash_rig;

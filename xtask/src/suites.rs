@@ -65,6 +65,7 @@ pub(crate) const CLUSTER: Suite = Suite {
     arguments: &[SKIP_UNITS, SKIP_WORKLOADS, SKIP_DEVICES],
     environment: &[("RUST_TEST_THREADS", "6")],
     smoke: &[
+        "copies::three_copies_fail_over_and_an_absent_copy_returns_by_its_bitmap",
         "crashes::all_die_at_once_and_nothing_is_lost",
         "crashes::the_other_node_is_promoted_when_the_primarys_node_is_lost",
         "partitions::isolated_primary_fails_over",

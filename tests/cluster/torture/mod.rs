@@ -1,8 +1,10 @@
 //! Torture tests: real daemons on the volatile disks of [`crate::crash_rig`], which lose unflushed data (`cargo xtask
 //! torture`).
 //!
-//! `random` injects a sequence of faults into a cluster. `exhaustive` cuts a pair's power at each flush of three
+//! `random` injects a sequence of faults into a cluster, and `three_copies` into one with a third copy.
+//! `exhaustive` cuts a pair's power at each flush of three
 //! requests.
 
 mod exhaustive;
 mod random;
+mod three_copies;

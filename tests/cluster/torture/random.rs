@@ -50,13 +50,13 @@ struct CrashRig {
     sectors_undone: u64,
 }
 
-fn lock_client(client: &Mutex<Client>) -> MutexGuard<'_, Client> {
+pub(super) fn lock_client(client: &Mutex<Client>) -> MutexGuard<'_, Client> {
     client.lock().expect("the client has not panicked on a violated guarantee")
 }
 
 /// The client thread: connects to the serving node, verifies all data, then issues random requests. It exits when the
 /// `CrashRig` is dropped.
-fn run_client(client: &Weak<Mutex<Client>>, sockets: &[PathBuf; 2], mut rng: Rng) {
+pub(super) fn run_client(client: &Weak<Mutex<Client>>, sockets: &[PathBuf], mut rng: Rng) {
     for socket in sockets.iter().cycle().take_while(|_| client.strong_count() > 0) {
         pause(3 * PAUSE);
         let Ok(mut nbd) = Nbd::open(socket, RESOURCE) else { continue };
