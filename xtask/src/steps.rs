@@ -1,6 +1,6 @@
 //! The type of a step, and the tables of the long runs, the benchmarks and the release files. `tiers` has the test tiers.
 
-use crate::bench::{comparisons, configuration, mirror, monitoring, scaling, volumes};
+use crate::bench::{comparisons, configuration, copies, mirror, monitoring, scaling, volumes};
 use crate::run::Scope;
 use crate::suites::Suite;
 use crate::tiers::{self, ECOSYSTEM_PACKAGES, SKIP_UNITS, SKIP_WORKLOADS};
@@ -277,6 +277,23 @@ pub(crate) const FULL: &[Step] = &[
         },
     },
     Step {
+        name: "copy-torture",
+        heading: "500 single and double faults on three copies (SHIMAI_TORTURE_COPY_FAULTS, SHIMAI_TORTURE_CLUSTERS)",
+        work: Work::Cargo {
+            arguments: &[
+                "test",
+                "--locked",
+                "--release",
+                "--test",
+                "cluster",
+                "torture::three_copies::",
+                "--",
+                "--nocapture",
+            ],
+            environment: &[("SHIMAI_TORTURE_COPY_FAULTS", "500"), ("SHIMAI_TORTURE_CLUSTERS", "4")],
+        },
+    },
+    Step {
         name: "kernel-torture",
         heading: "the same faults, with the kernel's DRBD as one of the nodes (SHIMAI_TORTURE_SECONDS)",
         work: Work::Cargo {
@@ -340,11 +357,12 @@ const KERNEL_BENCH: Step = cargo(
 /// The benchmarks.
 pub(crate) const BENCH: &[Step] = &[
     function("packages", "programs that the benchmarks use", packages::install_for_benchmarks),
-    cargo("build", "the programs that the next ten steps measure", &["build", "--release", "--locked", "--bins"]),
+    cargo("build", "the programs that the next eleven steps measure", &["build", "--release", "--locked", "--bins"]),
     function("peers", "request cost, compared with other NBD servers (SHIMAI_BENCH_ROUNDS)", comparisons::peers),
     function("threads", "the back end without io_uring, compared with the same servers", comparisons::threads),
     function("replication", "the cost of replication and of its options", comparisons::replication),
     function("mirror", "replicated writes, compared with a qemu-nbd mirror", mirror::mirror),
+    function("copies", "three copies and an asynchronous copy, compared with two copies", copies::copies),
     function("resync", "resync speed, compared with a plain copy", comparisons::resync),
     function("scale", "many clients, many volumes, large volumes", scaling::scale),
     function("activity-log", "the effect of al-extents on writes and on resync size", scaling::activity_log),

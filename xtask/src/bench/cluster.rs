@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
-use super::servers::{Store, program};
+use super::servers::{Store, cpu_seconds, program};
 use crate::steps::output;
 
 pub(super) const HOSTS: [&str; 3] = ["alpha", "bravo", "charlie"];
@@ -45,7 +45,7 @@ impl Cluster {
         Ok(Self { daemons: Vec::new(), has_arbiter, directory: Store::Cached.temporary_directory()? })
     }
 
-    /// Starts the daemons with the configuration in `shimai.conf`, and joins them at these addresses.
+    /// Starts the daemons with the configuration in `HOST.conf` or else `shimai.conf`, and joins them at these addresses.
     pub(super) fn form(&mut self, addresses: &[SocketAddr]) -> Result<()> {
         for (node, host) in HOSTS.iter().enumerate() {
             let mut daemon = self.command("shimaid", node)?;
@@ -82,7 +82,8 @@ impl Cluster {
     fn command(&self, name: &str, node: usize) -> Result<Command> {
         let mut command = program(name);
         if name == "shimai" || !self.is_arbiter(node) {
-            command.arg("--config").arg(self.path("shimai.conf")?);
+            let own = self.path(&format!("{}.conf", HOSTS[node]))?;
+            command.arg("--config").arg(if own.exists() { own } else { self.path("shimai.conf")? });
         }
         command.args(["--node", HOSTS[node], "--run-dir"]).arg(self.path(HOSTS[node])?);
         Ok(command)
@@ -103,6 +104,11 @@ impl Cluster {
             ensure!(Instant::now() < deadline, "`shimai {arguments}` does not print {expected:?}: {reply:?}");
             std::thread::sleep(Duration::from_millis(200));
         }
+    }
+
+    /// The CPU time of all daemons so far.
+    pub(super) fn cpu_seconds(&self) -> Result<f64> {
+        self.daemons.iter().map(cpu_seconds).sum()
     }
 
     /// The most that a daemon has had resident.

@@ -64,17 +64,26 @@ impl Load {
         Ok(calls.with_context(|| format!("perf reported no count: {text}"))? / sample.requests)
     }
 
+    /// Like `run_on`, for any export. `cpu_seconds` returns the CPU time of its servers.
+    pub(super) fn run_at(self, uri: &str, cpu_seconds: impl Fn() -> Result<f64>) -> Result<Sample> {
+        self.measure(uri, cpu_seconds, &mut program("shimai"))
+    }
+
     fn run(self, server: &Server, shimai: &mut Command) -> Result<Sample> {
+        server.settle()?;
+        self.measure(&server.uri, || server.cpu_seconds(), shimai)
+    }
+
+    fn measure(self, uri: &str, cpu_seconds: impl Fn() -> Result<f64>, shimai: &mut Command) -> Result<Sample> {
         let Self { kind, kib, depth, connections, range_bytes, seconds, flush_every } = self;
         let arguments = format!(
             "--json --load {kind} --block-bytes {} --depth {depth} --connections {connections} \
              --range-bytes {range_bytes} --seconds {seconds} --flush-every {flush_every}",
             kib << 10
         );
-        server.settle()?;
-        let before = server.cpu_seconds()?;
-        let report = output(shimai.args(["bench", &server.uri]).args(arguments.split(' ')))?;
-        let cpu_seconds = server.cpu_seconds()? - before;
+        let before = cpu_seconds()?;
+        let report = output(shimai.args(["bench", uri]).args(arguments.split(' ')))?;
+        let cpu_seconds = cpu_seconds()? - before;
         let report: Value = serde_json::from_str(&report).context("shimai bench printed no JSON")?;
         let report = &report["kinds"][kind.trim_start_matches("rand")];
         let number = |at| report.pointer(at).and_then(Value::as_f64).with_context(|| format!("no {at} in {report}"));

@@ -7,6 +7,8 @@
 mod cluster;
 pub(crate) mod comparisons;
 pub(crate) mod configuration;
+pub(crate) mod copies;
+mod delay_proxy;
 mod latency_floor;
 mod load;
 pub(crate) mod mirror;

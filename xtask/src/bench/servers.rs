@@ -245,12 +245,7 @@ impl Server {
     /// Returns the user and system time of all the server's processes so far. Kernel threads are not counted for any
     /// server.
     pub(super) fn cpu_seconds(&self) -> Result<f64> {
-        let seconds = |process: &Child| {
-            let text = fs::read_to_string(format!("/proc/{}/stat", process.id()))?;
-            // USER_HZ is 100 on all Linux systems.
-            Ok(ticks(&text).with_context(|| format!("unexpected {text:?}"))? as f64 / 100.0)
-        };
-        self.processes.iter().map(seconds).sum()
+        self.processes.iter().map(cpu_seconds).sum()
     }
 
     /// Returns the peak resident memory of the first process, in MiB.
@@ -264,6 +259,13 @@ impl Server {
     pub(super) fn settle(&self) -> Result<()> {
         run(Command::new("sync").arg("--file-system").arg(self.directory.path()))
     }
+}
+
+/// Returns the user and system time of a process so far.
+pub(super) fn cpu_seconds(process: &Child) -> Result<f64> {
+    let text = fs::read_to_string(format!("/proc/{}/stat", process.id()))?;
+    // USER_HZ is 100 on all Linux systems.
+    Ok(ticks(&text).with_context(|| format!("unexpected {text:?}"))? as f64 / 100.0)
 }
 
 pub(super) fn make_image(path: &Path, bytes: u64) -> Result<()> {
