@@ -59,10 +59,9 @@ impl Resource {
         let until = self.out.now.before(lag);
         if self.is_copy_of(volume, peer) {
             self.copies.own_lag.current_until = Some(until);
-        } else if !self.copies.peers[peer].is_primary && self.session(volume, peer).is_none() {
+        } else if !self.copies.peers[peer].is_primary {
             let known = &mut self.copies.peers[peer].current_until;
-            // A Primary's own record of the last session is more exact.
-            *known = known.filter(|_| self.role == Role::Primary).or(Some(until));
+            *known = (*known).max(Some(until));
         }
     }
 }

@@ -139,6 +139,12 @@ impl Resource {
         self.peers.indices().filter(has_reached).map(|peer| self.node_of(peer)).collect()
     }
 
+    /// True if the copy is in the in-sync set, or the manager may have proposed that.
+    fn must_stay_consistent(&self, peer: PeerIndex) -> bool {
+        let (members, node) = (&self.copies.members, self.node_of(peer));
+        members.counted.contains(node) || members.required.contains(node) && !self.copies.peers[peer].has_joined_behind
+    }
+
     /// How the generation in a peer's `Status` relates to the grant record.
     pub(super) fn classify_peer(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<DiskMatch> {
         let status = self.copies.peers[peer].volumes[volume].status.filter(|status| is_attached(status.disk))?;
@@ -248,7 +254,7 @@ impl Resource {
             sectors: self.volumes[volume].device_sectors,
             source,
             copies: self.copies.members.copies.0,
-            is_required: self.copies.members.required.contains(node),
+            is_required: self.must_stay_consistent(peer),
             is_full,
             must_merge,
             is_compared: is_compared || Mutant::IgnoreUncomparedBitmap.active(),
@@ -313,6 +319,9 @@ impl Resource {
         let session =
             self.session_mut(volume, peer).filter(|it| it.stage == Stage::Resyncing && !has_bits).ok_or(Unexpected)?;
         (session.stage, session.clear_due) = (Stage::Synchronized, others);
+        if self.is_synchronized(peer) {
+            self.copies.peers[peer].has_joined_behind = false;
+        }
         let summary = self.peers[peer].volumes[volume].resync.finish(self.out.now);
         summary.log_on_source(&mut self.out, self.volumes[volume].settings.number);
         self.abort_source_reads(volume, peer);

@@ -155,6 +155,9 @@ pub(super) struct CopyPeer {
     /// The role in the peer's last `Status`.
     pub(super) is_primary: bool,
     pub(super) retry: Retry,
+    /// True if the copy was not synchronized when it began to join the in-sync set, and has not been since. It may lack any
+    /// number of acknowledged writes, so its resync is no catch-up.
+    pub(super) has_joined_behind: bool,
     /// On the Primary, the time up to which the copy has every write, while it is not synchronized.
     pub(super) current_until: Option<Instant>,
     pub(super) volumes: IndexVec<VolumeIndex, CopyPeerVolume>,
@@ -166,6 +169,7 @@ impl CopyPeer {
             is_member: false,
             is_primary: false,
             retry: Retry::default(),
+            has_joined_behind: false,
             current_until: None,
             volumes: (0..volumes).map(|_| CopyPeerVolume::default()).collect(),
         }

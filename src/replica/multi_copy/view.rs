@@ -88,6 +88,7 @@ impl Resource {
         for peer in self.peers.indices().filter(|_| !nodes.is_empty()) {
             self.close_epoch(peer);
             if nodes.contains(self.node_of(peer)) {
+                self.copies.peers[peer].has_joined_behind = !self.is_synchronized(peer);
                 for (volume, state) in self.copies.volumes.entries() {
                     self.copies.peers[peer].volumes[volume].required_since = state.writes.next_number();
                 }

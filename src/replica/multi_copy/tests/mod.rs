@@ -78,6 +78,28 @@ fn required_copy_catches_up_without_becoming_inconsistent() {
 }
 
 #[test]
+fn copy_that_fell_behind_before_it_became_required_is_inconsistent_during_its_resync() {
+    for mut lab in labs("ccr") {
+        lab.isolate(2);
+        lab.write(5, 1);
+        lab.view.required.insert(name(2));
+        lab.publish();
+        lab.rejoin(2);
+        lab.run_until("the resync has changed the disk", |lab| !lab.nodes[2].written.is_empty());
+        assert_eq!(disk_state(&lab, 2), DiskState::Inconsistent);
+        lab.await_synchronized();
+
+        // From here on the manager may have proposed to count it.
+        lab.cut_sockets(2);
+        let write = lab.begin_write(6, 1);
+        lab.run_until("the write has a reply", |lab| {
+            assert_ne!(disk_state(lab, 2), DiskState::Inconsistent);
+            lab.replies.contains_key(&write)
+        });
+    }
+}
+
+#[test]
 fn requests_fail_without_quorum_if_that_is_configured() {
     let mut lab = Lab::new("cc", 0);
     let options = MultiCopyOptions { fails_without_quorum: true, is_alone: false };
