@@ -151,14 +151,34 @@ async fn run_captured(program: Program, limit: Duration, label: Option<LogLabel>
     }
 }
 
+/// The most characters that are kept of the exit reason that an agent states.
+const STATED_REASON_MAX: usize = 300;
+
+/// The most characters that are kept of an output line that stands in for an exit reason.
+const OUTPUT_LINE_MAX: usize = 200;
+
+/// Escapes `text` for a status line, and cuts it so that the escaped text has at most `limit` characters.
+fn excerpt(text: &str, limit: usize) -> String {
+    let mut length = 0;
+    let escaped = text.chars().map(|character| shimai_model::text::single_line(character.encode_utf8(&mut [0; 4])));
+    escaped
+        .take_while(|piece| {
+            length += piece.chars().count();
+            length <= limit
+        })
+        .collect()
+}
+
 fn to_agent_result(outcome: &program::ProgramResult, limit: Duration) -> AgentResult {
     let stderr = String::from_utf8_lossy(&outcome.errors);
     // Agents log many lines, so prefer one that mentions an error. Other programs print the problem first.
     let mut lines = stderr.lines().map(str::trim).filter(|line| !line.is_empty());
     let first = lines.clone().next();
     let worst = lines.find(|line| line.to_ascii_lowercase().contains("error")).or(first);
-    let worst = worst.map(|line| line.chars().take(200).collect::<String>());
-    let why = reason(&outcome.errors).or(worst).unwrap_or_default();
+    let why = match reason(&outcome.errors) {
+        Some(stated) => excerpt(&stated, STATED_REASON_MAX),
+        None => excerpt(worst.unwrap_or_default(), OUTPUT_LINE_MAX),
+    };
     match outcome.ending {
         ProgramExit::Exited(exit) => {
             let exit = u8::try_from(exit).unwrap_or(code::FAILED);

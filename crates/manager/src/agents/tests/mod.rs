@@ -121,7 +121,9 @@ fn promotable_agent_changes_roles_and_finds_the_pacemaker_tools() {
 fn misbehaving_agents_give_bounded_results() {
     let fixture = Fixture::new();
     fixture.install("agents/test/hangs", "trap '' TERM; echo ocf-exit-reason:waiting for a disk >&2; sleep 100 & wait");
-    fixture.install("agents/test/babbles", "head -c 300000 /dev/urandom; head -c 300000 /dev/urandom >&2; exit 1");
+    // Each of these bytes becomes an escape sequence of six characters.
+    let flood = r"head -c 300000 /dev/zero | tr '\0' '\001'";
+    fixture.install("agents/test/babbles", &format!("{flood}; {flood} >&2; exit 1"));
     fixture.install("agents/test/leaves", "sleep 20 & exit 0");
     fixture.install("agents/test/dies", "kill -9 $$");
     fixture.install("agents/test/invents", "echo strange >&2; exit 250");
@@ -129,8 +131,7 @@ fn misbehaving_agents_give_bounded_results() {
     let hangs = fixture.run_for("ocf:test:hangs", "start", &[], Duration::from_secs(1));
     assert_eq!(hangs.code, None);
     assert!(hangs.reason.ends_with("waiting for a disk"), "{}", hangs.reason);
-    let verbose = fixture.run("ocf:test:babbles", "start", &[]);
-    assert!(verbose.code == Some(1) && verbose.reason.chars().count() <= 300, "{verbose:?}");
+    assert_eq!(fixture.run("ocf:test:babbles", "start", &[]), AgentResult::because(1, r"\u0001".repeat(33)));
     assert_eq!(fixture.run_for("ocf:test:leaves", "start", &[], Duration::from_secs(15)), AgentResult::of(0));
     assert_eq!(fixture.run("ocf:test:dies", "start", &[]), AgentResult::none("it was killed by signal 9"));
     assert_eq!(fixture.run("ocf:test:invents", "start", &[]), AgentResult::because(250, "strange"));
