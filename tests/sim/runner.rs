@@ -281,14 +281,15 @@ impl Totals {
     }
 }
 
-/// Runs one seed and prints its timeline, or only the end of it. On a failure, also prints a shrunk run.
-pub(crate) fn explain(profile: Profile, whole_timeline: bool) {
+/// Runs one seed and prints its timeline, or only the end of it. On a failure, also prints a shrunk run, and
+/// returns the failure.
+pub(crate) fn explain(profile: Profile, whole_timeline: bool) -> Option<Failure> {
     let seed = profile.seed;
     println!("{profile:?}");
     let outcome = run(profile.clone(), true);
     let lines = if whole_timeline { usize::MAX } else { TAIL };
     print_end(&outcome.timeline, lines);
-    match outcome.failure {
+    match outcome.failure.clone() {
         None => println!("seed {seed}: ok, {} events", outcome.events),
         Some(failure) => {
             println!("seed {seed}: {}: {}", failure.invariant, failure.what);
@@ -300,6 +301,7 @@ pub(crate) fn explain(profile: Profile, whole_timeline: bool) {
             print_end(&run(small, true).timeline, lines);
         }
     }
+    outcome.failure
 }
 
 fn print_end(timeline: &[String], lines: usize) {
@@ -409,8 +411,9 @@ fn invariants_with_many_exemptions_are_still_checked_often() {
 
 #[test]
 fn one_seed() {
-    if let Some(seed) = env_number("SHIMAI_SIM_SEED") {
-        explain(Profile::from_seed(seed), true);
+    let Some(seed) = env_number("SHIMAI_SIM_SEED") else { return };
+    if let Some(failure) = explain(Profile::from_seed(seed), true) {
+        panic!("seed {seed} violates {}: {}", failure.invariant, failure.what);
     }
 }
 
