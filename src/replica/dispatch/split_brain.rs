@@ -28,11 +28,11 @@ impl Resource {
         call: impl FnOnce(&mut Snapshots, &mut Context<'_>) -> T,
     ) -> T {
         let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
-        let source = local.snapshots.draft_peer().map(|peer| &self.peers[peer]).map(|peer| Source {
-            node_id: peer.settings.node_id,
-            bitmap: peer.volumes[volume].resync.source_bitmap(),
-            split_brain: &peer.volumes[volume].split_brain,
-        });
+        let source = local
+            .snapshots
+            .draft_peer()
+            .map(|peer| &self.peers[peer])
+            .map(|peer| Source { node_id: peer.settings.node_id, bitmap: peer.volumes[volume].resync.source_bitmap() });
         let mut context = Context {
             out: &mut self.out,
             disk: local.disk,
@@ -76,8 +76,11 @@ impl Resource {
 
     /// Starts the undo snapshot of the local data that a resync or repair is about to overwrite.
     pub(in crate::replica) fn begin_snapshot(&mut self, volume: VolumeIndex, peer: PeerIndex, purpose: Purpose) {
+        let is_for_differences =
+            purpose != Purpose::Resync || self.peers[peer].volumes[volume].split_brain.snapshot_is_for_differences();
         let request = Request {
             purpose,
+            is_for_differences,
             peer,
             peer_name: self.peers[peer].settings.name.clone(),
             own: self.own_tuple(volume, peer).unwrap_or_default(),

@@ -1,7 +1,7 @@
 //! What the undo snapshots borrow from the resource for one call, and what they ask it to do afterwards.
 
 use super::snapshot_create::Purpose;
-use super::state::{PeerVolumeSplitBrain, SplitBrainState};
+use super::state::SplitBrainState;
 use crate::bitmap::Bitmap;
 use crate::model::ids::{NodeId, Ticket};
 use crate::replica::disk::io::LocalDisk;
@@ -27,14 +27,6 @@ pub(in crate::replica) struct Source<'a> {
     pub(in crate::replica) node_id: NodeId,
     /// The bitmap that the peer sent for the coming resync.
     pub(in crate::replica) bitmap: Option<&'a Bitmap>,
-    pub(in crate::replica) split_brain: &'a PeerVolumeSplitBrain,
-}
-
-impl Context<'_> {
-    /// The source, if the new snapshot is made only for blocks that a verify found to differ.
-    pub(super) fn source_of_differences(&self) -> Option<Source<'_>> {
-        self.source.filter(|source| source.split_brain.snapshot_is_for_differences)
-    }
 }
 
 /// What the resource must do after a call.

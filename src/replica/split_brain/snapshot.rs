@@ -12,7 +12,9 @@
 //! Until the local bitmap is sent, the source only marks its writes and overwrites nothing here. Losing the connection,
 //! disk or process before then leaves the disk unchanged, and the unfinished snapshot is deleted.
 //!
-//! Blocks that a verify found to differ are saved in the same way. An online repair and a resync without a bitmap
+//! A resync of blocks that a verify found to differ copies nothing in advance, and never fails for lack of a snapshot.
+//!
+//! An online repair and a resync without a bitmap
 //! exchange make their snapshots while the peer's writes arrive (`Purpose`); a repair skips `Draining`, and holds writes
 //! only from `Holding` until the seal.
 //!
@@ -266,8 +268,8 @@ impl Snapshots {
         let Some(live) = self.live.as_ref() else { return };
         let number = context.disk.settings.number;
         let message = format!(
-            "volume {number}: snapshot {} was abandoned, so the writes that this node lost in the split brain \
-             cannot be recovered: {reason}",
+            "volume {number}: snapshot {} was abandoned, so the data that a resync or repair overwrites on this \
+             node cannot be recovered: {reason}",
             live.number
         );
         context.out.log(LogLevel::Error, message);

@@ -299,10 +299,6 @@ impl Snapshots {
             return Outcome::FailWrites(failed.map(|held| held.ticket).collect(), error);
         }
         let is_required = self.draft_mut(number).is_some_and(|draft| draft.is_required());
-        if is_required && context.source_of_differences().is_some() {
-            // A block may differ because it is unreadable, and then only the resync can heal it.
-            return self.skip_draft(context, &error.to_string());
-        }
         if is_required && context.is_managed {
             // No operator is present to reconnect, but the manager periodically reattaches a dropped disk.
             let volume_number = context.disk.settings.number;

@@ -5,7 +5,6 @@ use super::snapshot::{DiskMark, Live, SnapshotFacts, Snapshots, StoreOperation, 
 use super::snapshot_copy::{Copies, RUN_BLOCKS_MAX};
 use super::snapshot_store::StoreStep;
 use crate::generation::{Strategy, Tuple};
-use crate::metadata::disk_record::DifferenceState;
 use crate::model::generation_id::GenerationId;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::units::BlockIndex;
@@ -44,6 +43,8 @@ pub(in crate::replica) enum Purpose {
 #[derive(Debug)]
 pub(in crate::replica) struct Request {
     pub(in crate::replica) purpose: Purpose,
+    /// True if the snapshot is only for blocks that a verify found to differ, and not for writes of this node.
+    pub(in crate::replica) is_for_differences: bool,
     pub(in crate::replica) peer: PeerIndex,
     pub(in crate::replica) peer_name: String,
     pub(in crate::replica) own: Tuple,
@@ -74,6 +75,7 @@ pub(super) struct Draft {
     pub(super) copies: Copies,
     /// True if the disk was invalidated, so every bit is set and the bitmap does not show what differs.
     is_invalidated: bool,
+    is_for_differences: bool,
     /// Writes that wait for the seal of a repair's snapshot.
     pub(super) held: WriteQueue,
 }
@@ -91,9 +93,10 @@ pub(in crate::replica) fn discards(strategy: Strategy, own: &Tuple) -> bool {
 }
 
 impl Draft {
-    /// True if a resync must not start without this snapshot.
+    /// True if a resync must not start without this snapshot. A verify's differences are no reason to refuse one: an
+    /// ordinary reconnect would then leave every new write on one disk.
     pub(super) fn is_required(&self) -> bool {
-        !self.is_invalidated && self.purpose == Purpose::Resync
+        !self.is_invalidated && !self.is_for_differences
     }
 
     /// True if new writes must wait, because this is a repair's snapshot that is being sealed.
@@ -125,10 +128,9 @@ impl Draft {
         let differing = match self.purpose {
             Purpose::OnlineResync => [None, None],
             _ if self.is_invalidated => [disk.before_invalidation.as_ref().map(|before| (before, 0)), None],
-            // The peer's bits also cover everything that was written during an outage. Those blocks are copied on write.
-            Purpose::Resync if source.split_brain.snapshot_is_for_differences && disk.bitmap.count(slot) > 0 => {
-                [Some((&disk.bitmap, slot)), None]
-            }
+            // Either bitmap may also cover the extents of a crash or an added area. Copying on write needs space only for
+            // the blocks that the resync changes.
+            Purpose::Resync if self.is_for_differences => [None, None],
             Purpose::Resync | Purpose::Repair => [Some((&disk.bitmap, slot)), source.bitmap.map(|bits| (bits, 0))],
         };
         // The next run of blocks that is set in either bitmap.
@@ -181,7 +183,7 @@ impl Snapshots {
 
     /// Starts a new snapshot, in place of any that is in creation.
     pub(in crate::replica) fn create(&mut self, context: &mut Context<'_>, request: Request) {
-        let Request { purpose, peer, own, .. } = request;
+        let Request { purpose, is_for_differences, peer, own, .. } = request;
         let Some(disk) = context.disk.attached.as_ref() else { return };
         let (sectors, mark) = (context.disk.sectors, DiskMark::of(&disk.superblock));
         let changed_blocks =
@@ -202,8 +204,18 @@ impl Snapshots {
         self.drop_draft(context);
         self.last_number += 1;
         let (number, stage, copies) = (self.last_number, Stage::Opening, Copies::new(sectors));
-        self.draft =
-            Some(Draft { number, peer, purpose, sectors, stage, mark, copies, is_invalidated, held: Vec::new() });
+        self.draft = Some(Draft {
+            number,
+            peer,
+            purpose,
+            sectors,
+            stage,
+            mark,
+            copies,
+            is_invalidated,
+            is_for_differences,
+            held: Vec::new(),
+        });
         let volume_number = context.disk.settings.number;
         context.out.log(
             LogLevel::Info,
@@ -282,12 +294,7 @@ impl Snapshots {
             self.drop_draft(context);
             return Outcome::FailRepair(reason.to_owned());
         }
-        // Every bit is set after an invalidation under the manager, and on a reverted disk: the whole copy is given up.
-        let is_given_up = context
-            .source_of_differences()
-            .zip(context.disk.attached.as_ref())
-            .is_some_and(|(source, disk)| disk.bits_left(source.node_id) >= disk.bitmap.blocks());
-        if !is_required || is_given_up {
+        if !is_required {
             return self.skip_draft(context, reason);
         }
         self.drop_draft(context);
@@ -303,11 +310,13 @@ impl Snapshots {
 
     /// Lets the resync proceed without a snapshot, as after an `invalidate`, where the operator wants the peer's data
     /// regardless.
-    pub(super) fn skip_draft(&mut self, context: &mut Context<'_>, reason: &str) -> Outcome {
-        let Some(&Draft { peer, purpose, .. }) = self.draft.as_ref() else { return Outcome::Continue };
+    fn skip_draft(&mut self, context: &mut Context<'_>, reason: &str) -> Outcome {
+        let Some(&Draft { peer, purpose, is_for_differences, .. }) = self.draft.as_ref() else {
+            return Outcome::Continue;
+        };
         self.drop_draft(context);
         let number = context.disk.settings.number;
-        let message = if context.disk.record.record().differences == DifferenceState::Found {
+        let message = if is_for_differences {
             format!("volume {number}: the resync overwrites the blocks that differ without saving them: {reason}")
         } else {
             format!(

@@ -39,7 +39,7 @@ pub(in crate::replica) struct PeerVolumeSplitBrain {
     /// is sent.
     needs_snapshot: bool,
     /// True if the last handshake required a snapshot only because a verify found differences.
-    pub(super) snapshot_is_for_differences: bool,
+    snapshot_is_for_differences: bool,
 }
 
 impl PeerVolumeSplitBrain {
@@ -53,6 +53,11 @@ impl PeerVolumeSplitBrain {
     /// True if the local bitmap must not be sent before an undo snapshot is complete.
     pub(in crate::replica) fn needs_snapshot(&self) -> bool {
         self.needs_snapshot
+    }
+
+    /// True if the coming resync discards no local writes, and needs its snapshot only for a verify's differences.
+    pub(in crate::replica) fn snapshot_is_for_differences(&self) -> bool {
+        self.snapshot_is_for_differences
     }
 
     /// Records that the undo snapshot is complete, or that the resync proceeds without one.

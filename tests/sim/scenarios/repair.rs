@@ -192,6 +192,30 @@ fn long_outage_after_a_verify_resyncs_with_room_only_for_the_differences() {
     scenario.end_repaired();
 }
 
+#[test]
+fn reconnect_after_a_verify_resyncs_without_room_for_the_differences() {
+    for (seed, primary_crashes) in [(72, false), (73, true)] {
+        let mut scenario = Scenario::with_differences(Profile::plain(seed, 2), 1);
+        scenario.run_for(SECOND);
+        scenario.sim.nodes[1].stores.capacity_blocks = Some(10);
+        if primary_crashes {
+            scenario.write(0, 3200, 8);
+            scenario.until_requests_done();
+            scenario.lose_power(0);
+            scenario.until_disconnected(1);
+            scenario.start(0);
+        } else {
+            scenario.sim.cut(Fault::Cut);
+        }
+        scenario.assert_connection(1, ConnectionState::SyncTarget);
+        scenario.until_in_sync();
+        scenario.expect(scenario.sim.nodes[1].stores.stores.is_empty(), "no partial snapshot is left");
+        let is_logged = scenario.sim.timeline.iter().any(|line| line.contains("cannot be recovered: no room"));
+        scenario.expect(is_logged, "the log reports the lost snapshot");
+        scenario.end_repaired();
+    }
+}
+
 /// The generations are equal, and a reverted Primary even looks like one that crashed, which would make it the source.
 #[test]
 fn reverted_disk_is_fully_resynced_from_the_current_one() {
