@@ -323,10 +323,16 @@ impl Resource {
         }
     }
 
-    /// Whether a resync onto this disk has to make a snapshot first.
-    pub(in crate::replica) fn must_keep_differences(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    /// Whether a resync onto this disk has to make a snapshot first. `trusts_peer` is true if the differences that the
+    /// peer reported count too: the generations were just compared, and this disk is consistent.
+    pub(in crate::replica) fn must_keep_differences(
+        &self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        trusts_peer: bool,
+    ) -> bool {
         let peer_has_differences = self.peers[peer].volumes[volume].handshake.records.peer_has_differences();
-        differences::needs_snapshot(&self.volumes[volume], self.view(volume, peer).conn, peer_has_differences)
+        differences::needs_snapshot(&self.volumes[volume], trusts_peer && peer_has_differences)
             && self.peers[peer].split_brain.wants_undo()
     }
 
@@ -335,7 +341,7 @@ impl Resource {
         if self.volumes[volume].snapshots.is_creating(Purpose::OnlineResync) {
             return true;
         }
-        let must_keep = self.must_keep_differences(volume, peer);
+        let must_keep = self.must_keep_differences(volume, peer, false);
         if must_keep {
             self.begin_snapshot(volume, peer, Purpose::OnlineResync);
         }

@@ -393,7 +393,7 @@ impl Resource {
         let is_target = matches!(decision.outcome, Outcome::Target { .. });
         let wants_undo = self.volumes[volume].settings.split_brain_undo && self.peers[peer].split_brain.wants_undo();
         let for_writes = is_target && wants_undo && discards(verdict.strategy, &own);
-        let for_differences = is_target && self.must_keep_differences(volume, peer);
+        let for_differences = is_target && self.must_keep_differences(volume, peer, !own.inconsistent);
         self.peers[peer].volumes[volume].split_brain.plan_snapshot(for_writes, for_differences);
         self.accept_peer_disk(volume, peer, decision.outcome);
         // The split brain, if any, is resolved.

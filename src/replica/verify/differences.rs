@@ -14,7 +14,7 @@ use crate::metadata::disk_record::DifferenceState;
 use crate::metadata::flags::DeviceFlags;
 use crate::metadata::superblock::Superblock;
 use crate::model::ids::{CommandId, NodeId};
-use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::model::state::Role;
 use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::io::LocalDisk;
@@ -226,19 +226,15 @@ pub(in crate::replica) fn has_marks_of_verify(own: &Tuple, superblock: &Superblo
 }
 
 /// Whether a resync onto this disk would overwrite differing blocks that must be saved in a snapshot first.
-pub(in crate::replica) fn needs_snapshot(volume: &Volume, conn: ConnectionState, peer_has_differences: bool) -> bool {
+/// `peer_has_differences` is true if the peer reports some, and this disk is consistent.
+pub(in crate::replica) fn needs_snapshot(volume: &Volume, peer_has_differences: bool) -> bool {
     let is_at_risk = match volume.record.record().differences {
         // A new snapshot would replace the live one, which may be the only copy of what a split brain discarded. The live
         // one also saves each block before its first change.
         DifferenceState::Found => !volume.snapshots.has_live(),
         DifferenceState::Kept => false,
         // This node may have crashed before it stored the verify's result.
-        DifferenceState::None => {
-            peer_has_differences
-                && conn < ConnectionState::Connected
-                && volume.disk_state > DiskState::Inconsistent
-                && !volume.snapshots.has_live()
-        }
+        DifferenceState::None => peer_has_differences && !volume.snapshots.has_live(),
     };
     let is_blank = volume.disk.as_ref().is_none_or(|disk| disk.superblock.generations.current.is_just_created());
     is_at_risk && !is_blank && volume.settings.split_brain_undo

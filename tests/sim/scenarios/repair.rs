@@ -216,6 +216,40 @@ fn reconnect_after_a_verify_resyncs_without_room_for_the_differences() {
     }
 }
 
+/// The crashed Primary's bitmap has whole extents, and the target never stored its own mark. Either disk may be
+/// attached after the nodes have connected.
+#[test]
+fn resync_after_a_verify_and_a_site_power_loss_saves_only_the_differences() {
+    for attaches_late in [None, Some(0), Some(1)] {
+        let mut scenario = Scenario::serving(Profile::plain(74, 2));
+        scenario.sim.invariants.has_no_good_copy = true;
+        scenario.sim.nodes[1].stores.capacity_blocks = Some(10);
+        scenario.sim.write(0, 0, (3200, 3208), true);
+        scenario.until_requests_done();
+        scenario.sim.nodes[1].disks[0].prepare(3 * 4096, &Bytes::from(vec![0xee; 512]));
+        scenario.command(0, Command::Verify { volume: 0, start: Some(24), stop: Some(32) });
+        scenario.until("the source has marked the block", |sim| {
+            sim.nodes[0].process.as_ref().is_some_and(|process| crate::inspect::is_dirty(&process.resource, 0, 3))
+        });
+        scenario.lose_power(1);
+        scenario.run_for(SECOND);
+        scenario.lose_power(0);
+        (0..2).for_each(|node| scenario.sim.start(node));
+        (0..2).filter(|node| Some(*node) != attaches_late).for_each(|node| scenario.sim.attach(node, 0));
+        scenario.until_commands_done();
+        (0..2).for_each(|node| scenario.sim.connect(node));
+        if let Some(node) = attaches_late {
+            (0..2).for_each(|node| scenario.until_connected(node));
+            scenario.sim.attach(node, 0);
+        }
+        scenario.assert_connection(1, ConnectionState::WfBitMapT);
+        scenario.expect(!scenario.is_dirty(1, 3), "the target has no mark");
+        scenario.until_in_sync();
+        scenario.expect(scenario.saved_blocks(1) == Some(1), "only the damaged block is saved");
+        scenario.end_repaired();
+    }
+}
+
 /// The generations are equal, and a reverted Primary even looks like one that crashed, which would make it the source.
 #[test]
 fn reverted_disk_is_fully_resynced_from_the_current_one() {
