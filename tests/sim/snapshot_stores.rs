@@ -5,7 +5,7 @@
 //! flight takes effect. Some seeds have little space.
 //!
 //! Invariant U1: while a snapshot is complete, its saved blocks together with the blocks not overwritten since equal
-//! the disk at the time of sealing.
+//! the disk at one instant: when its store received the first block, or the seal if that came first.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -27,8 +27,8 @@ pub(crate) struct Store {
     marks: Vec<DiskMark>,
     pub(crate) is_sealed: bool,
     pub(crate) saved: BTreeMap<u64, Bytes>,
-    /// The disk's contents when the snapshot was sealed.
-    expected: Contents,
+    /// The disk's contents when the store received its first block or its seal.
+    expected: Option<Contents>,
 }
 
 /// A store operation in flight.
@@ -76,7 +76,7 @@ impl Stores {
         match operation {
             StoreOperation::Begin(facts) => {
                 let (facts, marks, saved) = (facts.clone(), Vec::new(), BTreeMap::new());
-                self.stores.insert(key, Store { facts, marks, is_sealed: false, saved, expected: Contents::default() });
+                self.stores.insert(key, Store { facts, marks, is_sealed: false, saved, expected: None });
             }
             StoreOperation::Remove => _ = self.stores.remove(&key),
             StoreOperation::Save { payload, .. } if full(payload.len() as u64 / 4096) => return Err("no room".into()),
@@ -168,8 +168,12 @@ impl Simulation {
     fn finish_store(&mut self, node: usize, job: Job) {
         let Job { incarnation, volume, ticket, snapshot, operation, .. } = job;
         let result = self.nodes[node].stores.apply(volume, snapshot, &operation);
+        if matches!(operation, StoreOperation::Save { .. } | StoreOperation::Seal(_)) {
+            self.record_expected_image(node, volume, snapshot);
+        }
         if let StoreOperation::Seal(_) = operation {
-            self.on_snapshot_sealed(node, volume, snapshot);
+            self.count("snapshots");
+            self.check_snapshots();
         }
         if result.as_ref().is_err_and(|reason| reason != "no room") {
             self.fail("U2", format!("{}: {operation:?}: {result:?}", name(node)));
@@ -199,12 +203,11 @@ impl Simulation {
         }
     }
 
-    fn on_snapshot_sealed(&mut self, node: usize, volume: usize, snapshot: u64) {
-        let view = self.nodes[node].disks[volume].view.clone();
-        if let Some(store) = self.nodes[node].stores.stores.get_mut(&(volume, snapshot)) {
-            store.expected = view;
-            self.count("snapshots");
-            self.check_snapshots();
+    /// Records the disk's contents as the snapshot's image, unless it has one.
+    fn record_expected_image(&mut self, node: usize, volume: usize, snapshot: u64) {
+        let host = &mut self.nodes[node];
+        if let Some(store) = host.stores.stores.get_mut(&(volume, snapshot)) {
+            store.expected.get_or_insert_with(|| host.disks[volume].view.clone());
         }
     }
 
@@ -225,7 +228,8 @@ impl Simulation {
                 let image = store.image(&self.nodes[node].disks[volume].view);
                 let blocks = 0..store.facts.sectors / BLOCK;
                 let counts = &mut |block| !self.oracle.corrupted[volume].contains(&block);
-                if let Some(block) = image.differs(&store.expected, blocks, counts) {
+                let expected = store.expected.as_ref().expect("a complete snapshot was sealed");
+                if let Some(block) = image.differs(expected, blocks, counts) {
                     let saved = if store.saved.contains_key(&block) { "saved" } else { "not saved" };
                     let text = format!("{}: block {block} of snapshot {volume}.{}, {saved}", name(node), view.number);
                     self.fail("U1", text);

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! target of a resync that discards local writes, once the source's bitmap has arrived:
-//!   Opening ─▶ Draining ─▶ Copying (the union of both bitmaps) ─▶ Flushing ─▶ Sealing ─▶ live; the local bitmap is sent
+//!   Opening ─▶ Draining ─▶ Copying (the union of both bitmaps) ─▶ Finishing ─▶ Flushing ─▶ Sealing ─▶ live
+//!   then the local bitmap is sent
 //! live: a write to a block that is not in the store yet waits until its old content is durable there (`snapshot_copy`)
 //! ```
 //!
@@ -14,9 +15,8 @@
 //!
 //! A resync of blocks that a verify found to differ copies nothing in advance, and never fails for lack of a snapshot.
 //!
-//! An online repair and a resync without a bitmap
-//! exchange make their snapshots while the peer's writes arrive (`Purpose`); a repair skips `Draining`, and holds writes
-//! only from `Holding` until the seal.
+//! The image is the disk at the end of `Draining`. An online repair makes its snapshot while applications write
+//! (`Purpose`), so it holds new writes during `Draining`, and from then on each write until its blocks are saved.
 //!
 //! A snapshot is valid only while every write to its disk passes through here. The store records the disk's generation
 //! *before* the superblock does. A disk attached with another generation was written elsewhere, and its snapshot is

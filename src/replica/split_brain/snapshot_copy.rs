@@ -100,7 +100,7 @@ impl Copies {
     }
 
     /// True if every block of the range that lies within the snapshot is in the store.
-    fn has_all(&self, first: u64, end: u64) -> bool {
+    pub(super) fn has_all(&self, first: u64, end: u64) -> bool {
         self.bits.next_clear(SAVED, BlockIndex(first)).is_none_or(|block| block.0 >= end)
     }
 
@@ -196,7 +196,9 @@ impl Snapshots {
         operation: DiskOperation,
     ) -> Option<DiskOperation> {
         let Some((first, end)) = overwritten(&operation) else { return Some(operation) };
-        if let Some(draft) = self.draft.as_mut().filter(|draft| draft.holds_writes()) {
+        if let Some(draft) = self.draft.as_mut()
+            && draft.must_hold(first, end)
+        {
             draft.held.push((ticket, operation));
             return None;
         }
@@ -346,6 +348,11 @@ impl Snapshots {
             return;
         }
         copies.mark_saved(first, end);
+        if let Some(draft) = self.draft_mut(number) {
+            // This also requests the copies for writes that were held during `Draining`.
+            let held = std::mem::take(&mut draft.held);
+            self.resubmit(context, held);
+        }
         self.release_held(context, number);
     }
 

@@ -17,12 +17,12 @@ use crate::replica::index::PeerIndex;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Opening,
-    /// Waiting for disk writes in flight to finish.
+    /// Waiting for disk writes in flight to finish. The image is the disk at the end of this stage.
     Draining,
     /// Copying. Every differing block before this one has been requested.
     Copying(u64),
-    /// Repair only: new writes are held, and those in flight must end. Otherwise they would change the sealed image.
-    Holding,
+    /// Waiting for the requested copies. Writes request no more, so that this stage ends under any load.
+    Finishing,
     /// Flushing the disk. Blocks that were not copied are part of the image, and must not be lost with the cache.
     Flushing,
     Sealing,
@@ -76,7 +76,7 @@ pub(super) struct Draft {
     /// True if the disk was invalidated, so every bit is set and the bitmap does not show what differs.
     is_invalidated: bool,
     is_for_differences: bool,
-    /// Writes that wait for the seal of a repair's snapshot.
+    /// Writes that would change the image of a repair's snapshot.
     pub(super) held: WriteQueue,
 }
 
@@ -99,9 +99,19 @@ impl Draft {
         !self.is_invalidated && !self.is_for_differences
     }
 
-    /// True if new writes must wait, because this is a repair's snapshot that is being sealed.
-    pub(super) fn holds_writes(&self) -> bool {
-        self.purpose == Purpose::Repair && matches!(self.stage, Stage::Holding | Stage::Flushing | Stage::Sealing)
+    /// True if a write to blocks `first..end` must wait, because it would change the image of a repair's snapshot.
+    /// Requests their copies if the stage allows; otherwise the write waits for the seal.
+    pub(super) fn must_hold(&mut self, first: u64, end: u64) -> bool {
+        match self.stage {
+            _ if self.purpose != Purpose::Repair => false,
+            Stage::Opening => false,
+            Stage::Draining => true,
+            Stage::Copying(_) => {
+                self.copies.request(first, end);
+                !self.copies.has_all(first, end)
+            }
+            Stage::Finishing | Stage::Flushing | Stage::Sealing => !self.copies.has_all(first, end),
+        }
     }
 
     fn is_awaited(&self, progress: Progress) -> bool {
@@ -114,15 +124,17 @@ impl Draft {
 
     fn advance(&mut self, context: &mut Context<'_>, data_writes: usize) {
         match self.stage {
-            Stage::Draining if self.purpose == Purpose::Repair || data_writes == 0 => self.copy_from(context, 0),
-            Stage::Holding if data_writes <= self.held.len() => self.flush(context),
+            Stage::Draining if data_writes <= self.held.len() => self.copy_from(context, 0),
             Stage::Copying(cursor) => self.copy_from(context, cursor),
-            Stage::Opening | Stage::Draining | Stage::Holding | Stage::Flushing | Stage::Sealing => {}
+            Stage::Opening | Stage::Draining | Stage::Finishing | Stage::Flushing | Stage::Sealing => {}
+        }
+        if self.stage == Stage::Finishing && self.copies.is_idle() {
+            self.flush(context);
         }
     }
 
-    /// Requests copies of more differing blocks, and moves on towards the seal once all are in the store.
-    fn copy_from(&mut self, context: &mut Context<'_>, mut cursor: u64) {
+    /// Requests copies of more differing blocks, and moves on to `Finishing` once all are requested.
+    fn copy_from(&mut self, context: &Context<'_>, mut cursor: u64) {
         let (Some(disk), Some(source)) = (context.disk.attached.as_ref(), context.source) else { return };
         let slot = disk.slot(source.node_id.index());
         let differing = match self.purpose {
@@ -147,15 +159,7 @@ impl Draft {
             cursor = end.min(first + RUN_BLOCKS_MAX);
             self.copies.request(first, cursor);
         }
-        self.stage = Stage::Copying(cursor);
-        if self.copies.is_idle() && next(cursor).is_none() {
-            if self.purpose == Purpose::Repair {
-                self.stage = Stage::Holding;
-                context.out.needs_another_pass = true;
-            } else {
-                self.flush(context);
-            }
-        }
+        self.stage = if next(cursor).is_some() { Stage::Copying(cursor) } else { Stage::Finishing };
     }
 
     fn flush(&mut self, context: &mut Context<'_>) {
@@ -178,7 +182,7 @@ impl Snapshots {
 
     /// True if the snapshot in creation may be waiting for data writes to end.
     pub(in crate::replica) fn is_draining(&self) -> bool {
-        self.draft.as_ref().is_some_and(|draft| matches!(draft.stage, Stage::Draining | Stage::Holding))
+        self.draft.as_ref().is_some_and(|draft| draft.stage == Stage::Draining)
     }
 
     /// Starts a new snapshot, in place of any that is in creation.

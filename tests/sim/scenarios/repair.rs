@@ -18,17 +18,21 @@ fn damaged() -> impl Iterator<Item = u64> {
 impl Scenario {
     /// A pair whose first node is Primary, after a verify has found the damage on the disk of `node`.
     fn with_differences(profile: Profile, node: usize) -> Self {
+        Self::with_damaged_blocks(profile, node, &damaged().collect::<Vec<_>>())
+    }
+
+    fn with_damaged_blocks(profile: Profile, node: usize, blocks: &[u64]) -> Self {
         let mut scenario = Self::serving(profile);
         // The invariants do not expect a disk to change by itself.
         scenario.sim.invariants.has_no_good_copy = true;
-        for block in damaged() {
+        for block in blocks {
             scenario.sim.nodes[node].disks[0].prepare(block * 4096, &Bytes::from(vec![0xee; 512]));
         }
         scenario.command(0, Command::Verify { volume: 0, start: None, stop: None });
         scenario.assert_connection(0, ConnectionState::VerifyS);
         (0..2).for_each(|node| scenario.assert_connection(node, ConnectionState::Connected));
-        scenario
-            .expect((0..2).all(|node| damaged().all(|block| scenario.is_dirty(node, block))), "the damage is marked");
+        let is_marked = (0..2).all(|node| blocks.iter().all(|block| scenario.is_dirty(node, *block)));
+        scenario.expect(is_marked, "the damage is marked");
         scenario
     }
 
@@ -92,6 +96,56 @@ fn writes_in_flight_do_not_change_the_snapshot_of_a_repair() {
         }
         scenario.until_commands_done();
         scenario.until_requests_done();
+        scenario.sim.check_snapshots();
+        scenario.end_repaired();
+    }
+}
+
+/// Writes are in flight when the repair begins, and go on to marked and unmarked blocks while it saves the marked ones.
+#[test]
+fn snapshot_of_a_repair_under_writes_is_the_disk_at_one_instant() {
+    for seed in 90..102 {
+        let target = (seed % 2) as usize;
+        let mut profile = Profile::plain(seed, 2);
+        profile.disks[target].latency_max = 10 * MILLISECOND;
+        let mut scenario = Scenario::with_differences(profile, target);
+        for step in 0..100 {
+            if step == 10 {
+                scenario.sim.request_difference(
+                    target,
+                    0,
+                    DifferenceRequest::Repair { from_peer: true, keeps_undo: true },
+                );
+            }
+            scenario.write(0, (100 + step) * 8, 8);
+            scenario.write(0, (300 + step) * 8, 8);
+            scenario.run_for(MILLISECOND / 2);
+        }
+        scenario.until_commands_done();
+        scenario.expect(scenario.saved_blocks(target) >= Some(damaged().count() as u64), "the marked blocks are saved");
+        scenario.sim.check_snapshots();
+        scenario.end_repaired();
+    }
+}
+
+#[test]
+fn writes_complete_while_a_large_repair_saves_its_blocks() {
+    for target in 0..2 {
+        // More blocks than are copied at once.
+        let blocks: Vec<u64> = (0..10_000).collect();
+        let mut scenario = Scenario::with_damaged_blocks(Profile::plain(110 + target as u64, 48), target, &blocks);
+        scenario.sim.request_difference(target, 0, DifferenceRequest::Repair { from_peer: true, keeps_undo: true });
+        scenario.until("the first blocks are saved", |sim| {
+            sim.nodes[target].stores.stores.values().any(|store| !store.saved.is_empty())
+        });
+        // A saved block, a marked one that is not requested yet, and an unmarked one.
+        for block in [0, 9_999, 11_000] {
+            scenario.write(0, block * 8, 8);
+        }
+        scenario.until_requests_done();
+        scenario.expect(!scenario.sim.nodes[target].stores.stores[&(0, 1)].is_sealed, "the copy is still running");
+        scenario.until_commands_done();
+        scenario.expect(scenario.saved_blocks(target) == Some(10_001), "the unmarked block is saved too");
         scenario.sim.check_snapshots();
         scenario.end_repaired();
     }
