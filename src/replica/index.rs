@@ -25,10 +25,12 @@ macro_rules! key {
         pub(in crate::replica) struct $name(pub(in crate::replica) usize);
 
         impl $crate::replica::index::Key for $name {
+            #[inline]
             fn new(position: usize) -> Self {
                 Self(position)
             }
 
+            #[inline]
             fn position(self) -> usize {
                 self.0
             }
@@ -71,10 +73,12 @@ key! {
 }
 
 impl Key for Ticket {
+    #[inline]
     fn new(position: usize) -> Self {
         Self(position as u64)
     }
 
+    #[inline]
     fn position(self) -> usize {
         self.0 as usize
     }
@@ -100,12 +104,14 @@ impl VolumeIndex {
 impl<T> Index<PeerIndex> for [T; PEERS_MAX] {
     type Output = T;
 
+    #[inline]
     fn index(&self, peer: PeerIndex) -> &T {
         &self.as_slice()[peer.0]
     }
 }
 
 impl<T> IndexMut<PeerIndex> for [T; PEERS_MAX] {
+    #[inline]
     fn index_mut(&mut self, peer: PeerIndex) -> &mut T {
         &mut self.as_mut_slice()[peer.0]
     }
@@ -117,26 +123,32 @@ pub(super) struct IndexVec<K, T>(Vec<T>, PhantomData<K>);
 
 impl<K: Key, T> IndexVec<K, T> {
     /// All indices in ascending order. The iterator does not borrow the vector.
+    #[inline]
     pub(super) fn indices(&self) -> impl Iterator<Item = K> + Clone + use<K, T> {
         (0..self.0.len()).map(K::new)
     }
 
+    #[inline]
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    #[inline]
     pub(super) fn get(&self, index: K) -> Option<&T> {
         self.0.get(index.position())
     }
 
+    #[inline]
     pub(super) fn iter(&self) -> std::slice::Iter<'_, T> {
         self.0.iter()
     }
 
+    #[inline]
     pub(super) fn iter_mut(&mut self) -> std::slice::IterMut<'_, T> {
         self.0.iter_mut()
     }
@@ -161,12 +173,14 @@ impl<K, T> FromIterator<T> for IndexVec<K, T> {
 impl<K: Key, T> Index<K> for IndexVec<K, T> {
     type Output = T;
 
+    #[inline]
     fn index(&self, index: K) -> &T {
         &self.0[index.position()]
     }
 }
 
 impl<K: Key, T> IndexMut<K> for IndexVec<K, T> {
+    #[inline]
     fn index_mut(&mut self, index: K) -> &mut T {
         &mut self.0[index.position()]
     }
@@ -196,30 +210,37 @@ impl<K: Key, T> KeyedSlab<K, T> {
         self.0.remove(key.position())
     }
 
+    #[inline]
     pub(super) fn contains(&self, key: K) -> bool {
         self.0.contains(key.position())
     }
 
+    #[inline]
     pub(super) fn get(&self, key: K) -> Option<&T> {
         self.0.get(key.position())
     }
 
+    #[inline]
     pub(super) fn get_mut(&mut self, key: K) -> Option<&mut T> {
         self.0.get_mut(key.position())
     }
 
+    #[inline]
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    #[inline]
     pub(super) fn iter(&self) -> impl Iterator<Item = (K, &T)> {
         self.0.iter().map(|(key, value)| (K::new(key), value))
     }
 
+    #[inline]
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (K, &mut T)> {
         self.0.iter_mut().map(|(key, value)| (K::new(key), value))
     }
@@ -228,12 +249,14 @@ impl<K: Key, T> KeyedSlab<K, T> {
 impl<K: Key, T> Index<K> for KeyedSlab<K, T> {
     type Output = T;
 
+    #[inline]
     fn index(&self, key: K) -> &T {
         &self.0[key.position()]
     }
 }
 
 impl<K: Key, T> IndexMut<K> for KeyedSlab<K, T> {
+    #[inline]
     fn index_mut(&mut self, key: K) -> &mut T {
         &mut self.0[key.position()]
     }

@@ -109,6 +109,7 @@ impl Volume {
     }
 
     /// True if a usable disk is attached: it may be written, and read where the bitmap allows.
+    #[inline]
     pub(super) fn has_disk(&self) -> bool {
         self.disk.is_some() && self.disk_state >= DiskState::Negotiating
     }
