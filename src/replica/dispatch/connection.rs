@@ -124,6 +124,11 @@ impl Resource {
     /// True if the data stream must not be read now.
     pub(in crate::replica) fn must_throttle(&self, peer: PeerIndex) -> bool {
         let Some(link) = self.peers[peer].link() else { return false };
+        let (load, buffers_max) = (self.receive_load(peer), self.peers[peer].settings.buffers_max);
+        let is_too_much = |load| link.must_throttle(load, buffers_max, || self.has_open_conflict(peer));
+        if !is_too_much(load) {
+            return false;
+        }
         // Do not throttle while a source's writes wait for the resync UUID: that packet is behind them in the stream,
         // and writes for other volumes may be in a later epoch.
         let awaits_uuid = self
@@ -131,9 +136,7 @@ impl Resource {
             .iter()
             .zip(self.peers[peer].volumes.iter())
             .any(|(volume, at)| volume.receiver.has_writes_awaiting_uuid() && at.resync.uuid().is_none());
-        let load = self.receive_load(peer);
-        let load = if awaits_uuid { ReceiveLoad { bytes: 0, writes: 0, ..load } } else { load };
-        link.must_throttle(load, self.peers[peer].settings.buffers_max, || self.has_open_conflict(peer))
+        !awaits_uuid || is_too_much(ReceiveLoad { bytes: 0, writes: 0, ..load })
     }
 }
 

@@ -350,6 +350,9 @@ impl Resource {
 
     /// Advances or finishes the pending promotion. Called at the end of each event.
     pub(in crate::replica) fn settle_promotion(&mut self) {
+        if self.commands.promotion.is_none() && !self.commands.recheck_promotion {
+            return;
+        }
         self.end_abandoned_promotion();
         let waits = self.commands.promotion.as_ref();
         let fenced = waits.is_some_and(Promotion::is_fencing)

@@ -190,7 +190,9 @@ impl Resource {
             let record = ResumeRecord { promotion, grant: None, is_complete: false, generations: Default::default() };
             self.commands.resume.set_record(Some(record));
         }
-        self.volumes.indices().for_each(|volume| self.follow_generation(volume));
+        if !self.record_has_current_generations() {
+            self.volumes.indices().for_each(|volume| self.follow_generation(volume));
+        }
         let (grant, has_every_write) = (self.held_grant(), self.has_every_write());
         let is_managed = self.lease.gate().is_managed();
         let ResumeState { record: Some(record), has_changed, .. } = &mut self.commands.resume else { return };
@@ -215,6 +217,17 @@ impl Resource {
         });
         (is_on_disks || Mutant::ResumeWithoutEveryWrite.active())
             && self.peers.iter().all(|peer| peer.role != Role::Primary)
+    }
+
+    /// True only if `follow_generation` would change nothing. It runs after each event, so it walks the volumes and the
+    /// record side by side instead of searching the record for each volume.
+    fn record_has_current_generations(&self) -> bool {
+        let Some(record) = &self.commands.resume.record else { return false };
+        record.generations.len() == self.volumes.len()
+            && self.volumes.iter().zip(&record.generations).all(|(volume, (number, known))| {
+                *number == volume.settings.number.0
+                    && volume.disk.as_ref().is_some_and(|disk| *known == [disk.superblock.generations.current.masked()])
+            })
     }
 
     fn follow_generation(&mut self, volume: VolumeIndex) {
