@@ -226,9 +226,11 @@ impl ResourceLoop {
             if matches!(self.stopping, StopPhase::Now) {
                 return Ok(());
             }
-            let timeout = if self.events.is_empty() { self.wait_timeout() } else { Some(Duration::ZERO) };
+            // If a message that arrives during the wait brings this deadline forward, the next pass finds that out.
+            let deadline = self.resource.next_deadline();
+            let timeout = if self.events.is_empty() { self.wait_timeout(deadline) } else { Some(Duration::ZERO) };
             self.wait(timeout, &mut completions)?;
-            if self.resource.next_deadline().is_some_and(|deadline| deadline <= self.now) {
+            if deadline.is_some_and(|deadline| deadline <= self.now) {
                 self.events.push_back(Event::Timer);
             }
             if self.snapshot_expires_at.is_some_and(|at| at <= self.now) {
@@ -523,11 +525,11 @@ impl ResourceLoop {
     }
 
     /// Returns the timeout for the next wait. `None` means to wait for the next completion.
-    fn wait_timeout(&mut self) -> Option<Duration> {
+    fn wait_timeout(&mut self, of_replica: Option<Instant>) -> Option<Duration> {
         let trim = (self.pool.cached_bytes() > 0).then_some(self.trim_at);
         let quiet = self.ring.has_quiet_sends().then(|| self.now + QUIET_CHECK_INTERVAL);
         let own = [quiet, self.snapshot_expires_at, trim, self.images.as_ref().map(Images::deadline)];
-        let parts = [self.resource.next_deadline(), self.links.next_deadline(), self.nbd.next_deadline()];
+        let parts = [of_replica, self.links.next_deadline(), self.nbd.next_deadline()];
         let deadlines = own.into_iter().chain(parts).chain([self.volume_snapshots.deadline()]);
         let timeout = self.alarm.wait_timeout(self.now, deadlines.flatten().min(), &mut self.ring);
         if self.disks.has_released_descriptors() {
