@@ -19,6 +19,7 @@
 //! Invariants: bytes come out in stream order, without loss or duplication. A held payload is at the end of `main` when
 //! a receive starts, so the receive appends to it.
 
+mod plaintext;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +27,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+pub(super) use self::plaintext::Plaintext;
 use super::framing::{Frame, Framing, Payload};
 use crate::io::buffer::{ALIGNMENT, BufferPool, CHUNK_BYTES, Chunk};
 use crate::io::descriptor::Descriptor;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::inbox::Inbox;
+use super::inbox::{Inbox, Plaintext};
 use super::outbox::Outbox;
 use super::tag::Tag;
 use super::tls_handshakes::{HandshakeResult, HandshakeThread};
@@ -73,6 +73,8 @@ pub(super) struct Stream {
     /// The bytes for the socket, already encrypted if TLS is active.
     outbox: Outbox,
     tls_session: Option<Box<TlsSession>>,
+    /// Aligns the long payloads among the decrypted bytes. Without it, each receive gives one piece.
+    plaintext: Option<Box<Plaintext>>,
     /// Whether the TLS session is currently with the handshake thread.
     is_handshake_offloaded: bool,
     state: StreamState,
@@ -92,6 +94,7 @@ impl Stream {
             inbox,
             outbox,
             tls_session: None,
+            plaintext: None,
             is_handshake_offloaded: false,
             state,
             is_receiving: false,
@@ -104,6 +107,11 @@ impl Stream {
     /// Starts TLS. Data already in the outbox is sent unencrypted, and all later data is encrypted.
     pub(super) fn start_tls(&mut self, connection: rustls::Connection) {
         self.tls_session = Some(Box::new(TlsSession::new(connection)));
+    }
+
+    /// Passes all decrypted bytes through `plaintext`. Nothing may have been decrypted yet.
+    pub(super) fn align_plaintext(&mut self, plaintext: Plaintext) {
+        self.plaintext = Some(Box::new(plaintext));
     }
 
     /// Returns the TLS session once its handshake is complete.
@@ -254,6 +262,14 @@ impl Stream {
             self.is_handshake_offloaded = true;
             return result;
         }
+        if let Some(plaintext) = &mut self.plaintext {
+            plaintext.reserve(received.iter().map(Bytes::len).sum());
+            let decrypted = received
+                .iter()
+                .try_for_each(|piece| tls_session.decrypt_each(piece, |part| plaintext.append(part, out)));
+            plaintext.flush(out);
+            return decrypted.map_err(ReceiveEnd::Tls).and(result);
+        }
         received
             .iter()
             .try_for_each(|piece| tls_session.decrypt(piece).map(|plain| out.push(plain)))
@@ -269,7 +285,14 @@ impl Stream {
     ) -> Result<(), ReceiveEnd> {
         (self.tls_session, self.is_handshake_offloaded) = (Some(handshake.tunnel), false);
         if self.is_open() {
-            out.push(handshake.plain.map_err(ReceiveEnd::Tls)?);
+            let plain = handshake.plain.map_err(ReceiveEnd::Tls)?;
+            match &mut self.plaintext {
+                Some(plaintext) => {
+                    plaintext.append(&plain, out);
+                    plaintext.flush(out);
+                }
+                None => out.push(plain),
+            }
         }
         Ok(())
     }

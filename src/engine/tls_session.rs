@@ -57,20 +57,26 @@ impl TlsSession {
 
     /// Decrypts received bytes, and returns the plaintext of the complete records. After an error the stream must be
     /// closed, which sends the TLS alert.
-    pub(super) fn decrypt(&mut self, mut received: &[u8]) -> io::Result<Bytes> {
+    pub(super) fn decrypt(&mut self, received: &[u8]) -> io::Result<Bytes> {
         let mut plain = Vec::with_capacity(received.len());
+        self.decrypt_each(received, |part| plain.extend_from_slice(part))?;
+        // Shrink the buffer, because records may be mostly padding and memory is accounted by length.
+        Ok(plain.into_boxed_slice().into())
+    }
+
+    /// Like `decrypt`, but passes the plaintext to `take`, one record at a time.
+    pub(super) fn decrypt_each(&mut self, mut received: &[u8], mut take: impl FnMut(&[u8])) -> io::Result<()> {
         while !received.is_empty() && self.connection.read_tls(&mut received)? > 0 {
             self.has_received_close =
                 self.connection.process_new_packets().map_err(io::Error::other)?.peer_has_closed();
             let mut reader = self.connection.reader();
             while let Ok(part @ [_, ..]) = reader.fill_buf() {
-                plain.extend_from_slice(part);
+                take(part);
                 let bytes = part.len();
                 reader.consume(bytes);
             }
         }
-        // Shrink the buffer, because records may be mostly padding and memory is accounted by length.
-        Ok(plain.into_boxed_slice().into())
+        Ok(())
     }
 
     /// Encrypts queued data into `socket`, up to `ENCRYPT_AHEAD_BYTES`, along with any handshake messages. With `is_last`,

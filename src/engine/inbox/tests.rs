@@ -235,3 +235,52 @@ proptest! {
         }
     }
 }
+
+/// Passes a stream through a `Plaintext` in parts of the given sizes, flushing after those that are marked.
+fn collect_plaintext(mut stream: &[u8], parts: &[(usize, bool)]) -> Vec<Bytes> {
+    let (mut plaintext, mut out) = (Plaintext::new(&BufferPool::new(), Framing::Link), Vec::new());
+    for &(bytes, flushes) in parts.iter().cycle() {
+        let (part, rest) = stream.split_at(bytes.min(stream.len()));
+        plaintext.reserve(part.len());
+        plaintext.append(part, &mut out);
+        if flushes || rest.is_empty() {
+            plaintext.flush(&mut out);
+        }
+        stream = rest;
+        if stream.is_empty() {
+            break;
+        }
+    }
+    out
+}
+
+#[test]
+fn short_frames_of_decrypted_records_become_one_piece() {
+    let stream: Vec<u8> = (0..20).flat_map(|seed| link_frame(u32::from(seed % 2) * 4096, 0, seed)).collect();
+    assert_eq!(collect_plaintext(&stream, &[(16 << 10, false)]), [stream]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn decrypted_stream_is_unchanged_and_its_long_payloads_are_whole_and_aligned(
+        sectors in prop::collection::vec(prop::sample::select(vec![0_u32, 1, 8, 63, 64, 256, 600]), 1..8),
+        digest_bytes in prop::sample::select(vec![0_u32, 4, 20]),
+        parts in prop::collection::vec((prop_oneof![1..50_usize, 1..20_000_usize], any::<bool>()), 1..10),
+        garbage in prop::collection::vec(any::<u8>(), 0..40),
+    ) {
+        let frames = sectors.iter().zip(0..).flat_map(|(sectors, seed)| link_frame(sectors * 512, digest_bytes, seed));
+        let stream: Vec<u8> = frames.chain(garbage).collect();
+        let out = collect_plaintext(&stream, &parts);
+        prop_assert!(out.concat() == stream);
+        let mut pieces = out.iter();
+        for bytes in sectors.iter().map(|sectors| *sectors as usize * 512).filter(|it| *it >= LARGE_PAYLOAD_BYTES) {
+            let digest_bytes = digest_bytes as usize;
+            prop_assert!(
+                pieces.any(|it| it.len() == digest_bytes + bytes && is_aligned(&it.slice(digest_bytes..), 512)),
+                "no aligned piece of {} bytes", bytes
+            );
+        }
+    }
+}

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use super::listener::PeerListener;
 use crate::control::status::PeerStatus;
 use crate::engine::framing::Framing;
-use crate::engine::inbox::Inbox;
+use crate::engine::inbox::{Inbox, Plaintext};
 use crate::engine::specification::{LOCK_TIMEOUT, LinkTls, PeerAddresses};
 use crate::engine::stream::{ReceiveEnd, Stream};
 use crate::engine::tag::Tag;
@@ -211,6 +211,7 @@ impl PeerLinks {
             Stream::new(descriptor, Inbox::small(&self.pool, if is_known { Framing::Link } else { Framing::Opaque }));
         let unverified = tls.map(|(connection, name)| {
             stream.start_tls(connection);
+            stream.align_plaintext(Plaintext::new(&self.pool, Framing::Link));
             UnverifiedPeer { origin, name, until: now + HANDSHAKE_TIMEOUT }
         });
         self.sockets.insert(id, PeerSocket { stream, is_throttled: false, is_known, unverified });
