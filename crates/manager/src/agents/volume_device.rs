@@ -179,7 +179,10 @@ impl VolumeDisk {
 pub async fn flush_device(device: &Path, limit: Duration) -> Result<(), AgentResult> {
     let deadline = Instant::now() + limit;
     let number = std::fs::metadata(device).ok().map(|file| (major(file.rdev()), minor(file.rdev())));
-    for mounted in mounts().into_iter().filter(|mounted| Some(mounted.device) == number) {
+    // Btrfs reports a device number of its own.
+    let is_source =
+        |source: &str| source.starts_with("/dev/") && std::fs::canonicalize(source).is_ok_and(|it| it == device);
+    for mounted in mounts().into_iter().filter(|mounted| Some(mounted.device) == number || is_source(&mounted.source)) {
         run_on_device(&["sync", "-f", &mounted.directory.to_string_lossy()], time_left(deadline)).await;
     }
     if run_on_device(&["sync", &device.to_string_lossy()], time_left(deadline)).await.code.is_some() {
