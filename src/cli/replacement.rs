@@ -9,7 +9,7 @@ use crate::cluster::controller::REPLACEMENT_TIMEOUT;
 use crate::control::Response;
 use crate::control::replacement::{CHECK, COMMAND, HANDOVER_FILE, PROBE, START, WAIT};
 use crate::io::clock;
-use crate::manager::agents::local_devices;
+use crate::manager::agents::{KernelDevice, check_devices_outlive_daemon, local_devices};
 
 /// How long `wait-resume` waits for a daemon that has crashed to be started again.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,6 +35,10 @@ pub(super) fn replace_daemon(common: &Common, is_dry_run: bool) -> anyhow::Resul
     if request(common, &[PROBE], common.deadline(false))?.is_err() {
         anyhow::bail!("the running daemon is too old to be replaced this way; move its services away and restart it");
     }
+    // An unprivileged daemon may be unable to read the state files of the devices that root has attached.
+    if let Err(why) = check_devices_outlive_daemon(&common.run_dir) {
+        anyhow::bail!("cannot replace the daemon: {why}");
+    }
     if let Err(failure) = request(common, &[if is_dry_run { CHECK } else { START }], common.deadline(true))? {
         return Ok(exit_code(failure));
     }
@@ -58,18 +62,36 @@ pub(super) fn wait_resume(common: &Common, resource: Option<&str>) -> anyhow::Re
         let mut devices = local_devices(&common.run_dir).into_iter();
         devices.any(|device| device.promotion_id.is_some() && resource.is_none_or(|name| name == device.resource))
     };
+    let failed_devices = || -> Vec<KernelDevice> {
+        let devices = KernelDevice::all(&common.run_dir).into_iter();
+        devices
+            .filter(|device| device.has_failed && resource.is_none_or(|name| name == device.target.resource))
+            .collect()
+    };
     if !is_handover_pending(common) && !has_waiting_device() {
         // Nothing is left to wait for, but a running daemon knows whether its takeover has failed.
         let is_known = matches!(request(common, &[PROBE], Some(QUERY_TIMEOUT)), Ok(Ok(_)));
         let failure = is_known.then(|| request(common, &words, Some(QUERY_TIMEOUT)).ok()?.err()).flatten();
-        return Ok(failure.map_or(0, exit_code));
+        return failure.map_or_else(|| report_failed(failed_devices().first()), |failure| Ok(exit_code(failure)));
     }
+    let failed_earlier = failed_devices();
     match wait(common, &words, |waited| is_handover_pending(common) || waited < RESTART_TIMEOUT)? {
-        Ok(true) => tell!("the new daemon has taken over"),
-        Ok(false) => {}
-        Err(failure) => return Ok(exit_code(failure)),
+        Ok(true) => {
+            // Pacemaker's agent must learn of the takeover, which a device that had failed before it was no part of.
+            report_failed(failed_devices().iter().find(|device| !failed_earlier.contains(device)))?;
+            tell!("the new daemon has taken over");
+            Ok(0)
+        }
+        Ok(false) => report_failed(failed_devices().first()),
+        Err(failure) => Ok(exit_code(failure)),
     }
-    Ok(0)
+}
+
+/// Fails if there is a device. The daemon does not report one that was failed before it started.
+fn report_failed(device: Option<&KernelDevice>) -> anyhow::Result<u8> {
+    let Some(device) = device else { return Ok(0) };
+    let (resource, volume) = (&device.target.resource, device.target.volume);
+    anyhow::bail!("the block device of {resource}/{volume} has failed; unmount it and attach it again")
 }
 
 /// Whether a daemon has handed over recently, and its successor has not finished.

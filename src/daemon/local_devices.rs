@@ -33,9 +33,14 @@ pub(super) async fn grow(run_dir: &Path, running: &RunningResource, volume: u16)
 }
 
 /// Connects the resource's waiting devices that belong to this promotion.
-pub(super) async fn take_over(node: &Node, running: &RunningResource, promotion_id: u64) -> Result<(), String> {
+pub(super) async fn take_over(
+    node: &Node,
+    running: &RunningResource,
+    promotion_id: u64,
+    is_planned: bool,
+) -> Result<(), String> {
     let running = node.require(running.name()).map_err(|error| error.to_string())?;
-    super::devices::take_over(node, &running, promotion_id).await
+    super::devices::take_over(node, &running, promotion_id, is_planned).await
 }
 
 /// The node's working devices.

@@ -30,8 +30,8 @@ use crate::cluster::controller::REPLACEMENT_TIMEOUT;
 use crate::control::Response;
 use crate::control::replacement::{CHECK, HANDOVER_FILE, PROBE, START, WAIT};
 use crate::engine::ResumeRequest;
-use crate::io::clock;
-use crate::manager::agents::local_devices;
+use crate::io::{clock, descriptor_limit};
+use crate::manager::agents::check_devices_outlive_daemon;
 use crate::model::state::{ConnectionState, Role};
 use crate::model::time::Instant;
 use crate::replica::event::Command as ReplicaCommand;
@@ -40,7 +40,9 @@ use crate::replica::event::Command as ReplicaCommand;
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits for the end of standard input, which is this process's exit, and then runs the arguments under the same process id.
-const SUCCESSOR: &str = r#"read -r _; [ -z "$WATCHDOG_PID" ] || WATCHDOG_PID=$$; exec "$0" "$@" </dev/null"#;
+/// `systemctl reload` sends it SIGHUP meanwhile, and systemd would take a death by that signal for a clean stop.
+const SUCCESSOR: &str =
+    r#"trap '' HUP; read -r _; [ -z "$WATCHDOG_PID" ] || WATCHDOG_PID=$$; exec "$0" "$@" </dev/null"#;
 
 /// Runs the script `$0` with the other arguments in the background, and prints its process id.
 const DETACH: &str = r#"exec 3<&0; /bin/sh -c "$0" "$@" <&3 3<&- >&2 & echo $!"#;
@@ -115,13 +117,7 @@ async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
             None,
         )
     })?;
-    if let Some(device) = local_devices(node.run_dir()).iter().find(|device| device.promotion_id.is_none()) {
-        let (name, volume) = (&device.resource, device.volume);
-        return Err(refusal(
-            format!("the block device of {name}/{volume} would fail, because it cannot outlive the daemon"),
-            None,
-        ));
-    }
+    check_devices_outlive_daemon(node.run_dir()).map_err(|why| refusal(why, None))?;
     for running in running_resources(node) {
         let name = running.name();
         let checked = tokio::time::timeout(STEP_TIMEOUT, check_resource(node, &running)).await;
@@ -174,6 +170,9 @@ async fn check_resource(node: &Node, running: &RunningResource) -> Result<(), St
     if node.has_grants(name) == Some(false) && status.role == Role::Primary {
         return Err("its peer runs kernel DRBD, so the cluster does not promote it again".to_owned());
     }
+    if node.has_grants(name) == Some(true) && status.role == Role::Primary && status.peers.is_empty() {
+        return Err("it has no peer, and the cluster hands only a replicated resource to the new daemon; stop it first, or restart the daemon".to_owned());
+    }
     let configuration = node.resumptions.configuration_of(name);
     let config = node.config(configuration.as_deref().and_then(Path::to_str));
     config.and_then(|config| node.resolve(&config, name)).map_err(|error| error.to_string())?;
@@ -194,7 +193,8 @@ async fn start(node: Arc<Node>) -> Result<(), RequestError> {
     })?;
     tracing::info!("replacing this daemon by {}, as process {}", program.display(), successor);
     // systemd then takes this process's exit for that of a worker, so the unit stays active and its dependents keep running.
-    let _ = sd_notify::notify(&[NotifyState::MainPid(successor)]);
+    // It accepts no later keep-alive from this process.
+    let _ = sd_notify::notify(&[NotifyState::Watchdog, NotifyState::MainPid(successor)]);
     *certain = Some(deadline);
     node.shutdown_phase.send_replace(ShutdownPhase::Started);
     Ok(())
@@ -223,9 +223,11 @@ async fn prepare_successor(node: &Node, program: &Path, deadline: Instant) -> Re
 /// Starts the process that becomes the next daemon, and returns its id. It is an orphan from the start, because systemd does not wait
 /// for a main process that was not its child when it learned of it.
 fn spawn_successor(program: &Path) -> std::io::Result<u32> {
+    // The next daemon gives its agents the limit that it starts with.
+    let limit = descriptor_limit::original().map(|limit| format!("ulimit -S -n {limit}; ")).unwrap_or_default();
     let mut command = Command::new("/bin/sh");
     command
-        .args(["-c", DETACH, SUCCESSOR])
+        .args(["-c", DETACH, &(limit + SUCCESSOR)])
         .arg(program)
         .args(own_arguments())
         .stdin(Stdio::piped())

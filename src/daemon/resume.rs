@@ -23,7 +23,7 @@ use crate::control::Verb;
 use crate::control::replacement::HANDOVER_FILE;
 use crate::engine::{Predecessor, ResumeFile, ResumeSpec};
 use crate::io::clock;
-use crate::manager::agents::{fail_devices, local_devices};
+use crate::manager::agents::{KernelDevice, fail_devices, local_devices};
 use crate::model::time::Instant;
 use crate::replica::ResumeRefusal;
 
@@ -193,7 +193,7 @@ pub(super) async fn run(node: Arc<Node>, takeover: Takeover) {
     node.resumptions.take_for_manager();
     let mut tasks = tokio::task::JoinSet::new();
     for resource in takeover.resources {
-        tasks.spawn(take_over(Arc::clone(&node), resource));
+        tasks.spawn(take_over(Arc::clone(&node), resource, takeover.is_planned));
     }
     tasks.join_all().await;
     if let Some(manager) = node.try_manager().filter(|_| node.resumptions.is_running()) {
@@ -204,13 +204,13 @@ pub(super) async fn run(node: Arc<Node>, takeover: Takeover) {
     node.resumptions.progress.send_modify(|progress| progress.is_running = false);
 }
 
-async fn take_over(node: Arc<Node>, mut resource: ResourceTakeover) {
+async fn take_over(node: Arc<Node>, mut resource: ResourceTakeover, is_planned: bool) {
     let limit = resource.deadline.since(clock::now()) + REPORT_DELAY;
     let promotion = tokio::time::timeout(limit, continue_promotion(&node, &mut resource)).await;
     let name = resource.name;
     let result = match promotion.unwrap_or_else(|_| Err(ResumeRefusal::TimedOut.to_string())) {
         Ok(Some(promotion)) => match node.require(&name) {
-            Ok(running) => super::local_devices::take_over(&node, &running, promotion).await,
+            Ok(running) => super::local_devices::take_over(&node, &running, promotion, is_planned).await,
             Err(error) => Err(error.to_string()),
         },
         other => other.map(|_| ()),
@@ -256,7 +256,9 @@ pub(super) async fn wait(node: &Node, resource: Option<&str>) -> Result<bool, Re
     };
     if let Some(running) = resource.and_then(|name| node.find(name)).filter(|_| !node.resumptions.is_running())
         && node.resumptions.has_failed(running.name())
-        && running.promotion_id().await.is_some()
+        && let promotion @ Some(_) = running.promotion_id().await
+        // A promotion continues although its device could not.
+        && !KernelDevice::all(node.run_dir()).iter().any(|device| device.has_failed && device.promotion_id == promotion)
     {
         // The node has been promoted again since the failure.
         node.resumptions.progress.send_modify(|progress| _ = progress.results.remove(running.name()));

@@ -50,3 +50,21 @@ fn killed_primary_without_a_device_is_not_brought_up_again() {
     cluster.wait_in_sync();
     assert_eq!(cluster.a.status().role, Role::Secondary);
 }
+
+#[test]
+fn wait_resume_fails_for_a_device_that_has_failed_already() {
+    let mut cluster = Cluster::with_primary(Options::default());
+    let records = cluster.a.run_dir().join("devices/disks");
+    let record = include_str!("../compat/run_directory/data.0.device").replace(":false", ":true");
+    std::fs::create_dir_all(&records).and_then(|()| std::fs::write(records.join("data.0.device"), record)).unwrap();
+    let assert_fails = |node: &crate::harness::Node| {
+        let result = node.shimai(&["wait-resume", RESOURCE]);
+        assert!(result.exit != Some(0) && result.err.contains("device of data/0 has failed"), "{}", result.err);
+        node.ok(&["wait-resume", "other"]);
+    };
+    assert_fails(&cluster.a);
+    cluster.a.kill9();
+    assert_fails(&cluster.a);
+    cluster.a.start();
+    assert_fails(&cluster.a);
+}

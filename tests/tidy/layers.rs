@@ -49,6 +49,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "manager::Device",
             "manager::agents::AgentHost",
             "manager::agents::FrontEnd",
+            "manager::agents::KernelDevice",
+            "manager::agents::check_devices_outlive_daemon",
             "manager::agents::local_devices",
             "watch",
         ],

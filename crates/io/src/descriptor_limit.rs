@@ -27,7 +27,8 @@ pub fn raise() -> io::Result<()> {
 }
 
 /// The original limit to restore in child programs, if it was raised.
-pub(crate) fn original() -> Option<u64> {
+#[must_use]
+pub fn original() -> Option<u64> {
     ORIGINAL.get().copied()
 }
 

@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use super::{STEP_TIMEOUT, blocking};
+use crate::daemon::node::Node;
+use crate::io::backend::{self, Backend};
 use crate::io::capabilities::has_sys_admin;
 use crate::io::ublk::UblkSupport;
 use crate::manager::agents::{DeviceReply, FrontEnd};
@@ -50,6 +52,24 @@ impl Drivers {
             other => Err(DeviceReply::Declined(other)),
         }
     }
+
+    fn would_use_fuse(self, wanted: FrontEnd) -> Result<bool, String> {
+        match self.choose(wanted) {
+            Ok(_) => Ok(false),
+            Err(DeviceReply::Unavailable(why)) => Err(why),
+            Err(DeviceReply::Declined(FrontEnd::Nbd)) => Err("the front end nbd needs the kernel module nbd".into()),
+            Err(_) => Ok(true),
+        }
+    }
+}
+
+/// Whether a `mount` service without a front end of its own would get a loop device over nbdfuse on this node.
+///
+/// # Errors
+/// The node lacks what its configured front end needs.
+pub(in crate::daemon) async fn would_use_fuse(node: &Node) -> Result<bool, String> {
+    let has_io_uring = backend::select().is_ok_and(|selection| selection.backend == Backend::Uring);
+    Drivers::probe(node.devices.front_end, has_io_uring).await.would_use_fuse(node.devices.front_end)
 }
 
 /// Loads a kernel module unless its device file exists. Returns whether the file exists then; in a container it may not.
@@ -86,5 +106,16 @@ mod tests {
         for (drivers, advice) in [(linux_6_1, "ublk_drv"), (Drivers::default(), "run-as-root")] {
             assert!(matches!(drivers.choose(Ublk), Err(DeviceReply::Unavailable(why)) if why.contains(advice)));
         }
+    }
+
+    #[test]
+    fn nbdfuse_is_needed_only_without_a_kernel_device() {
+        let without_drivers = Drivers { is_privileged: true, ..Drivers::default() };
+        let with_nbd = Drivers { has_nbd: true, ..without_drivers };
+        assert_eq!(with_nbd.would_use_fuse(FrontEnd::Auto), Ok(false));
+        assert_eq!(with_nbd.would_use_fuse(FrontEnd::Fuse), Ok(true));
+        assert_eq!(without_drivers.would_use_fuse(FrontEnd::Auto), Ok(true));
+        assert!(without_drivers.would_use_fuse(FrontEnd::Nbd).unwrap_err().contains("module nbd"));
+        assert!(with_nbd.would_use_fuse(FrontEnd::Ublk).unwrap_err().contains("ublk_drv"));
     }
 }

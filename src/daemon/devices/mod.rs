@@ -19,6 +19,7 @@ mod requests;
 mod ublk;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,6 +28,7 @@ use std::time::Duration;
 use tokio::process::Child;
 use tokio::sync::watch;
 
+pub(super) use self::choice::would_use_fuse;
 pub(super) use self::requests::listen;
 use super::node::Node;
 use super::running::RunningResource;
@@ -36,6 +38,13 @@ use crate::manager::program::run_line;
 
 /// The timeout for a step that takes a moment unless a resource hangs.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The number of crashes in a row through which a device continues. The kernel sends its requests to each new daemon, so one that
+/// crashes the daemon would do so for ever. The limit is high because it fails every device of the node.
+const CRASHES_MAX: u32 = 30;
+
+/// How long a daemon must serve a device before the earlier crashes no longer count. The requests have been sent again by then.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The daemon's settings for devices, and the devices that it serves.
 #[derive(Debug, Default)]
@@ -95,6 +104,7 @@ impl Devices {
             let (resource, path) = (device.target.resource.clone(), device.path());
             tokio::select! {
                 Ok(()) = released.changed() => tracing::info!(resource, "removing the block device {}", path.display()),
+                never = reset_crashes_when_stable(device.clone()) => match never {},
                 reason = connection.ended() => {
                     if is_kept.load(Ordering::SeqCst) {
                         return;
@@ -108,6 +118,16 @@ impl Devices {
     }
 }
 
+/// Resets the device's count of crashes after [`STABLE_AFTER`]. It never completes.
+async fn reset_crashes_when_stable(mut device: KernelDevice) -> Infallible {
+    if device.crashes > 0 {
+        tokio::time::sleep(STABLE_AFTER).await;
+        // The device may have been detached.
+        let _ = blocking(move || device.update(|it| it.crashes = 0)).await;
+    }
+    std::future::pending().await
+}
+
 impl Connection {
     /// Returns the reason when the resource no longer serves the device.
     async fn ended(&mut self) -> String {
@@ -118,8 +138,13 @@ impl Connection {
     }
 }
 
-/// Connects the waiting devices of a resource that belong to this promotion.
-pub(super) async fn take_over(node: &Node, running: &Arc<RunningResource>, promotion_id: u64) -> Result<(), String> {
+/// Connects the waiting devices of a resource that belong to this promotion. Unless `is_planned`, the previous daemon has crashed.
+pub(super) async fn take_over(
+    node: &Node,
+    running: &Arc<RunningResource>,
+    promotion_id: u64,
+    is_planned: bool,
+) -> Result<(), String> {
     let is_waiting = |device: &KernelDevice| {
         (device.target.resource == running.name() && device.promotion_id == Some(promotion_id))
             && device.is_usable()
@@ -127,17 +152,38 @@ pub(super) async fn take_over(node: &Node, running: &Arc<RunningResource>, promo
     };
     for device in KernelDevice::all(node.run_dir()).into_iter().filter(is_waiting) {
         let path = device.path();
-        let reconnected = reconnect(node, running, device).await;
-        reconnected.map_err(|error| format!("cannot connect {} again: {error}", path.display()))?;
+        if !is_planned && device.crashes >= CRASHES_MAX {
+            return Err(format!(
+                "{CRASHES_MAX} daemons in a row have crashed soon after taking over {}, so one of its requests may be the cause",
+                path.display()
+            ));
+        }
+        match reconnect(node, running, device.clone(), is_planned).await {
+            Ok(()) => {}
+            // The driver reports that as EBUSY or ENODEV.
+            Err(_) if device.has_been_stopped() => {
+                return Err(format!(
+                    "{} was failed meanwhile, by a stop of its service, `detach-device` or the device timeout",
+                    path.display()
+                ));
+            }
+            Err(error) => return Err(format!("cannot connect {} again: {error}", path.display())),
+        }
         tracing::info!(resource = running.name(), "the block device {} continues", path.display());
     }
     Ok(())
 }
 
-async fn reconnect(node: &Node, running: &Arc<RunningResource>, mut device: KernelDevice) -> io::Result<()> {
+async fn reconnect(
+    node: &Node,
+    running: &Arc<RunningResource>,
+    mut device: KernelDevice,
+    is_planned: bool,
+) -> io::Result<()> {
     ensure_timeout_process(node)?;
     let daemon = node.devices.daemon;
-    let device = blocking(move || device.update(|it| it.daemon = daemon).map(|()| device)).await?;
+    let claim = move |it: &mut KernelDevice| (it.daemon, it.crashes) = (daemon, it.crashes + u32::from(!is_planned));
+    let device = blocking(move || device.update(claim).map(|()| device)).await?;
     if device.has_failed {
         return Err(io::Error::other("it has been failed"));
     }

@@ -78,7 +78,7 @@ pub(super) fn serve_call(node: &Arc<Node>, call: MemberCall) -> Option<MemberCal
     } else if let Some(name) = member_calls::parse::<String>(&call.body, probe::USERS_TOPIC) {
         tokio::spawn(async move { member_calls::reply(call, Ok(probe::local_users(&node, &name).await)) });
     } else if let Some(needs) = member_calls::parse::<probe::Needs>(&call.body, probe::HOST_TOPIC) {
-        tokio::task::spawn_blocking(move || member_calls::reply(call, Ok(probe::local_host(&node, &needs))));
+        tokio::spawn(async move { member_calls::reply(call, probe::local_host(node, needs).await) });
     } else if let Some(name) = member_calls::parse::<String>(&call.body, adopt::TOPIC) {
         tokio::spawn(async move { member_calls::reply(call, adopt::local_copy(&node, &name).await) });
     } else {

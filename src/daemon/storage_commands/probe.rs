@@ -15,7 +15,7 @@ use crate::cluster::catalog::{self, CatalogError, MountState, NodeOffer, NodeOff
 use crate::cluster::state::{ClusterState, MemberKind};
 use crate::config::Resource;
 use crate::daemon::node::Node;
-use crate::daemon::{member_calls, pools, volumes};
+use crate::daemon::{devices, member_calls, pools, volumes};
 use crate::manager::agents::{mount_users, mounted_at};
 use crate::manager::{Device, Manager};
 use crate::model::state::Role;
@@ -221,9 +221,15 @@ async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option
     offer
 }
 
-/// Inspects this node for a new volume. It blocks.
-pub(super) fn local_host(node: &Node, needs: &Needs) -> Host {
-    let mut host = Host { objection: objection(node.name(), needs).map(CatalogError::new), ..Host::default() };
+/// Inspects this node for a new volume.
+pub(super) async fn local_host(node: Arc<Node>, needs: Needs) -> Result<Host, String> {
+    let uses_fuse = if needs.fs.is_some() { devices::would_use_fuse(&node).await } else { Ok(false) };
+    tokio::task::spawn_blocking(move || inspect_host(&node, &needs, uses_fuse)).await.map_err(|error| error.to_string())
+}
+
+fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, String>) -> Host {
+    let mut host =
+        Host { objection: objection(node.name(), needs, uses_fuse).map(CatalogError::new), ..Host::default() };
     if let Some(directory) = &needs.directory
         && let Some(hidden) = hidden_by(Path::new(directory), needed_directories(node))
     {
@@ -270,8 +276,8 @@ fn hidden_by(mount_point: &Path, needed: Vec<PathBuf>) -> Option<PathBuf> {
     needed.into_iter().find(|path| path.starts_with(mount_point) || resolve(path).starts_with(resolve(mount_point)))
 }
 
-/// Why this node could not mount the volume or hold its address.
-fn objection(node: &str, needs: &Needs) -> Option<String> {
+/// Why this node could not mount the volume or hold its address. `uses_fuse` is the result of [`devices::would_use_fuse`].
+fn objection(node: &str, needs: &Needs, uses_fuse: Result<bool, String>) -> Option<String> {
     if needs.vip.is_some() && effective_capabilities() & ADDRESS_CAPABILITIES != ADDRESS_CAPABILITIES {
         return Some(format!(
             "a virtual IP needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there"
@@ -297,8 +303,12 @@ fn objection(node: &str, needs: &Needs) -> Option<String> {
     }
     let is_installed =
         |program: &str| PROGRAM_DIRECTORIES.iter().any(|directory| Path::new(directory).join(program).exists());
-    let (program, package) =
-        [("nbdfuse", "libnbd-bin"), ("losetup", "mount"), file_system].into_iter().find(|(it, _)| !is_installed(it))?;
+    let programs = match uses_fuse {
+        Ok(true) => vec![("nbdfuse", "libnbd-bin"), ("losetup", "mount"), file_system],
+        Ok(false) => vec![file_system],
+        Err(why) => return Some(format!("cannot mount on {node}: {why}")),
+    };
+    let (program, package) = programs.into_iter().find(|(it, _)| !is_installed(it))?;
     Some(format!("mounting needs {program}, which is not installed on {node}; install the package {package} there"))
 }
 

@@ -41,6 +41,13 @@ pub struct KernelDevice {
     pub daemon: u64,
     /// Whether the device has been failed.
     pub has_failed: bool,
+    /// The number of crashes after which the device has continued since a daemon last served it for some time.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub crashes: u32,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 impl KernelDevice {
@@ -56,7 +63,8 @@ impl KernelDevice {
         daemon: u64,
     ) -> io::Result<Self> {
         let token = random::random_u64()?;
-        let device = Self { record, target, front_end, index: 0, token, promotion_id, daemon, has_failed: false };
+        let device =
+            Self { record, target, front_end, index: 0, token, promotion_id, daemon, has_failed: false, crashes: 0 };
         device.record.parent().map_or(Ok(()), fs::create_dir_all)?;
         let _lock = device.lock()?;
         if Self::read(&device.record).is_some() {
@@ -148,6 +156,12 @@ impl KernelDevice {
         self.current().map_or(Ok(()), |device| fs::remove_file(device.record))
     }
 
+    /// Whether the device has been failed or detached since this record was read.
+    #[must_use]
+    pub fn has_been_stopped(&self) -> bool {
+        self.current().is_none_or(|device| device.has_failed)
+    }
+
     /// The record as it is now, unless it has been removed or belongs to a later device.
     fn current(&self) -> Option<Self> {
         Self::read(&self.record).filter(|device| device.token == self.token)
@@ -197,7 +211,10 @@ mod tests {
         let run_dir = tempfile::tempdir().unwrap();
         let mut device = create(run_dir.path()).unwrap();
         std::os::unix::fs::symlink(device.path(), run_dir.path().join("link")).unwrap();
+        let earlier = device.clone();
+        assert!(!earlier.has_been_stopped());
         device.fail().unwrap();
+        assert!(earlier.has_been_stopped());
         assert!(KernelDevice::all(run_dir.path())[0].has_failed && !run_dir.path().join("link").is_symlink());
         assert_eq!(create(run_dir.path()).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
     }

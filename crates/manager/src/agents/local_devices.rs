@@ -48,6 +48,20 @@ pub fn local_devices(run_dir: &Path) -> Vec<LocalDevice> {
     served.chain(of_clients("nbd", FrontEnd::Nbd, nbd_client_device)).chain(loop_devices).collect()
 }
 
+/// Checks that all devices of the node would wait for the next daemon.
+///
+/// # Errors
+/// The message names a device that would fail, and says what to do.
+pub fn check_devices_outlive_daemon(run_dir: &Path) -> Result<(), String> {
+    let found = local_devices(run_dir).into_iter().find(|device| device.promotion_id.is_none());
+    let Some(LocalDevice { resource, volume, .. }) = found else { return Ok(()) };
+    Err(format!(
+        "the block device of {resource}/{volume} would fail, because it cannot outlive the daemon; move its service to the peer, \
+         or unmount it and run `shimai detach-device {resource}`. A device outlives the daemon only if that runs as root \
+         (`shimai run-as-root`) and uses the kernel module nbd or ublk_drv"
+    ))
+}
+
 /// Fails the waiting and all later requests of a resource's devices that outlive a daemon, except those that belong to the
 /// promotion `keep`. Their records stay until they are detached.
 pub async fn fail_devices(run_dir: &Path, resource: &str, keep: Option<u64>) {

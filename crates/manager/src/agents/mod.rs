@@ -49,7 +49,7 @@ pub use export_size::{ExportInfo, describe_export, open_export};
 pub use front_end::{DEVICE_SOCKET, DeviceReply, DeviceRequest, DeviceTarget, FrontEnd};
 pub use growth::{GROW_DEVICES, grow_devices, run_grow_devices};
 pub use kernel_device::KernelDevice;
-pub use local_devices::{LocalDevice, fail_device, fail_devices, local_devices};
+pub use local_devices::{LocalDevice, check_devices_outlive_daemon, fail_device, fail_devices, local_devices};
 pub use processes::{IN_CGROUP, run_in_cgroup};
 use shimai_cluster::agent::metadata::AgentMetadataError;
 use shimai_cluster::agent::name::AgentNameError;
