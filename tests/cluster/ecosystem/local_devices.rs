@@ -3,13 +3,27 @@
 //! The steps are functions of `tests/tools/kernel/devices`. ublk runs on Linux 6.12, and NBD on Debian's default kernel.
 
 use super::image::Image;
-use super::machine::{Machine, Place};
+use super::machine::{Hardware, Machine, Place};
 use super::{PREFIX, repo_path};
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
 use crate::harness::tools::run;
 use crate::network::Network;
+use std::time::Duration;
 use tempfile::TempDir;
+
+/// Two processors, so that the drivers and the daemons run at the same time.
+const PARALLEL: Hardware = Hardware {
+    arguments: &["-accel", "tcg,thread=multi", "-cpu", "max", "-smp", "2", "-m", "640"],
+    command_timeout: Duration::from_secs(600),
+};
+
+/// A machine whose clock advances by 2 ns for each instruction while it is busy. On a loaded host, the members of a cluster would
+/// otherwise miss their heartbeats, lose quorum and stop their services.
+const COUNTED_TIME: Hardware = Hardware {
+    arguments: &["-accel", "tcg", "-icount", "shift=1", "-cpu", "Westmere", "-m", "640"],
+    command_timeout: Duration::from_secs(1800),
+};
 
 /// A machine with a connected pair, whose devices have one front end.
 struct Guest {
@@ -21,12 +35,17 @@ struct Guest {
 
 impl Guest {
     fn boot(front_end: &'static str) -> Self {
+        Self::boot_on(PARALLEL, front_end)
+    }
+
+    fn boot_on(hardware: Hardware, front_end: &'static str) -> Self {
         let (network, dir) = (Network::new(0), TempDir::with_prefix(PREFIX).unwrap());
         run(inside(&network.hub, "ip").args(["tuntap", "add", "tap0", "mode", "tap"]));
         ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&dir.path().join(name), 64 << 20));
         let image = if front_end == "ublk" { Image::with_ublk(&[]) } else { Image::build() };
         let place = Place { namespace: network.hub.clone(), interface: "tap0".into(), address: "10.77.0.4/24".into() };
-        let machine = Machine::boot("delta", &image, dir.path(), place);
+        let machine = Machine::power_on_with(hardware, "delta", &image, dir.path(), place);
+        machine.wait_until_ready();
         machine.put("/sbin/devices", &std::fs::read(repo_path("tests/tools/kernel/devices")).unwrap());
         let guest = Self { machine, front_end, _network: network, _dir: dir };
         guest.step("set_up");
@@ -35,7 +54,7 @@ impl Guest {
 
     /// Runs a function of the script. It is killed before the machine's own timeout, so that the logs can be shown.
     fn step(&self, step: &str) {
-        let command = format!("timeout -s KILL 150 devices {} {step} >/step.log 2>&1", self.front_end);
+        let command = format!("timeout -s KILL 500 devices {} {step} >/step.log 2>&1", self.front_end);
         if self.machine.try_sh(&command).exit != 0 {
             let logs = self.machine.sh("for log in /*.log; do echo \"--- $log\"; tail -n 25 $log; done");
             panic!("{step} has failed on {}:\n{logs}\n{}", self.front_end, self.machine.log_tail());
@@ -45,6 +64,7 @@ impl Guest {
     fn serves_grows_and_fails(&self, grown_mib: u32) {
         self.step("requests");
         self.step("failures");
+        self.step("crash_loop");
         self.step(&format!("growth {grown_mib}"));
     }
 
@@ -84,8 +104,8 @@ fn ext4_on_nbd_survives_kills_and_an_upgrade_but_not_a_promotion_of_the_peer() {
 #[test]
 fn managed_mount_survives_an_upgrade() {
     for front_end in ["ublk", "nbd"] {
-        let guest = Guest::boot(front_end);
-        for step in ["form_cluster", "begin_managed_load", "upgrade", "check_managed_load"] {
+        let guest = Guest::boot_on(COUNTED_TIME, front_end);
+        for step in ["form_cluster", "begin_managed_load", "upgrade", "check_managed_load", "create_mounted_volume"] {
             guest.step(step);
         }
     }

@@ -6,6 +6,7 @@
 mod balancers;
 mod clients;
 mod container;
+mod daemon_replacement;
 mod doc_commands;
 mod drivers;
 mod fence_agent;
