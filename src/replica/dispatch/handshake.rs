@@ -1,6 +1,6 @@
 //! Calls the parts of `connection` that exchange options, sizes and resync parameters, and routes their outcomes.
 
-use crate::model::state::ConnectionState;
+use crate::model::state::{ConnectionState, DiskState};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::why::Explanation;
@@ -75,8 +75,11 @@ impl Resource {
         for volume in self.volumes.indices() {
             self.send_sync_parameters(volume, peer);
             self.send_sizes(volume, peer, None, 0);
-            self.send_uuids(volume, peer);
-            self.send_divergence(volume, peer);
+            // A failed disk that is not released yet may have a generation that it will never store.
+            if self.volumes[volume].disk_state != DiskState::Failed {
+                self.send_uuids(volume, peer);
+                self.send_divergence(volume, peer);
+            }
             self.send_state(volume, peer);
         }
     }

@@ -366,3 +366,33 @@ fn secondary_whose_activity_log_fails_does_not_confirm_unflushed_writes() {
     scenario.attach_and_wait(0);
     scenario.end();
 }
+
+/// The Secondary's disk hangs while it begins a generation, so that generation is only in memory when the nodes reconnect.
+#[test]
+fn diskless_primary_accepts_a_peer_whose_failed_disk_never_stored_its_new_generation() {
+    for seed in 900..908 {
+        let mut scenario = serving(seed, Fencing::DontCare);
+        scenario.run_for(10 * SECOND);
+        scenario.stall_disk(1, 1000 * SECOND);
+        scenario.force_detach(0);
+        scenario.run_for(10 * MILLISECOND);
+        scenario.command(1, Command::Detach { volume: 0, force: true });
+        scenario.until_disk(1, DiskState::Failed);
+        scenario.sim.cut(Fault::Cut);
+        scenario.until_disconnected(0);
+        (0..2).for_each(|node| scenario.until_connected(node));
+        scenario.expect(scenario.facts(1).disk == DiskState::Failed, "the disk is not released yet");
+        scenario.lose_power(1);
+        scenario.resume_disk(1);
+        scenario.until_disconnected(0);
+        scenario.sim.start(1);
+        scenario.attach_and_wait(1);
+        scenario.sim.connect(1);
+        scenario.until("the Primary uses the peer's disk", |sim| {
+            sim.facts(0, 0).is_some_and(|facts| facts.is_connected() && facts.peer_disk == DiskState::UpToDate)
+        });
+        scenario.write_and_flush(0, 64);
+        scenario.attach_and_wait(0);
+        scenario.end();
+    }
+}
