@@ -100,7 +100,7 @@ impl Copies {
     }
 
     /// True if every block of the range that lies within the snapshot is in the store.
-    fn has_all(&self, first: u64, end: u64) -> bool {
+    pub(super) fn has_all(&self, first: u64, end: u64) -> bool {
         self.bits.next_clear(SAVED, BlockIndex(first)).is_none_or(|block| block.0 >= end)
     }
 
@@ -196,7 +196,9 @@ impl Snapshots {
         operation: DiskOperation,
     ) -> Option<DiskOperation> {
         let Some((first, end)) = overwritten(&operation) else { return Some(operation) };
-        if let Some(draft) = self.draft.as_mut().filter(|draft| draft.holds_writes()) {
+        if let Some(draft) = self.draft.as_mut()
+            && draft.must_hold(first, end)
+        {
             draft.held.push((ticket, operation));
             return None;
         }
@@ -299,10 +301,6 @@ impl Snapshots {
             return Outcome::FailWrites(failed.map(|held| held.ticket).collect(), error);
         }
         let is_required = self.draft_mut(number).is_some_and(|draft| draft.is_required());
-        if is_required && context.source_of_differences().is_some() {
-            // A block may differ because it is unreadable, and then only the resync can heal it.
-            return self.skip_draft(context, &error.to_string());
-        }
         if is_required && context.is_managed {
             // No operator is present to reconnect, but the manager periodically reattaches a dropped disk.
             let volume_number = context.disk.settings.number;
@@ -350,6 +348,11 @@ impl Snapshots {
             return;
         }
         copies.mark_saved(first, end);
+        if let Some(draft) = self.draft_mut(number) {
+            // This also requests the copies for writes that were held during `Draining`.
+            let held = std::mem::take(&mut draft.held);
+            self.resubmit(context, held);
+        }
         self.release_held(context, number);
     }
 

@@ -5,7 +5,6 @@ use super::snapshot::{DiskMark, Live, SnapshotFacts, Snapshots, StoreOperation, 
 use super::snapshot_copy::{Copies, RUN_BLOCKS_MAX};
 use super::snapshot_store::StoreStep;
 use crate::generation::{Strategy, Tuple};
-use crate::metadata::disk_record::DifferenceState;
 use crate::model::generation_id::GenerationId;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::units::BlockIndex;
@@ -18,12 +17,12 @@ use crate::replica::index::PeerIndex;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Opening,
-    /// Waiting for disk writes in flight to finish.
+    /// Waiting for disk writes in flight to finish. The image is the disk at the end of this stage.
     Draining,
     /// Copying. Every differing block before this one has been requested.
     Copying(u64),
-    /// Repair only: new writes are held, and those in flight must end. Otherwise they would change the sealed image.
-    Holding,
+    /// Waiting for the requested copies. Writes request no more, so that this stage ends under any load.
+    Finishing,
     /// Flushing the disk. Blocks that were not copied are part of the image, and must not be lost with the cache.
     Flushing,
     Sealing,
@@ -44,6 +43,8 @@ pub(in crate::replica) enum Purpose {
 #[derive(Debug)]
 pub(in crate::replica) struct Request {
     pub(in crate::replica) purpose: Purpose,
+    /// True if the snapshot is only for blocks that a verify found to differ, and not for writes of this node.
+    pub(in crate::replica) is_for_differences: bool,
     pub(in crate::replica) peer: PeerIndex,
     pub(in crate::replica) peer_name: String,
     pub(in crate::replica) own: Tuple,
@@ -74,7 +75,8 @@ pub(super) struct Draft {
     pub(super) copies: Copies,
     /// True if the disk was invalidated, so every bit is set and the bitmap does not show what differs.
     is_invalidated: bool,
-    /// Writes that wait for the seal of a repair's snapshot.
+    is_for_differences: bool,
+    /// Writes that would change the image of a repair's snapshot.
     pub(super) held: WriteQueue,
 }
 
@@ -91,14 +93,25 @@ pub(in crate::replica) fn discards(strategy: Strategy, own: &Tuple) -> bool {
 }
 
 impl Draft {
-    /// True if a resync must not start without this snapshot.
+    /// True if a resync must not start without this snapshot. A verify's differences are no reason to refuse one: an
+    /// ordinary reconnect would then leave every new write on one disk.
     pub(super) fn is_required(&self) -> bool {
-        !self.is_invalidated && self.purpose == Purpose::Resync
+        !self.is_invalidated && !self.is_for_differences
     }
 
-    /// True if new writes must wait, because this is a repair's snapshot that is being sealed.
-    pub(super) fn holds_writes(&self) -> bool {
-        self.purpose == Purpose::Repair && matches!(self.stage, Stage::Holding | Stage::Flushing | Stage::Sealing)
+    /// True if a write to blocks `first..end` must wait, because it would change the image of a repair's snapshot.
+    /// Requests their copies if the stage allows; otherwise the write waits for the seal.
+    pub(super) fn must_hold(&mut self, first: u64, end: u64) -> bool {
+        match self.stage {
+            _ if self.purpose != Purpose::Repair => false,
+            Stage::Opening => false,
+            Stage::Draining => true,
+            Stage::Copying(_) => {
+                self.copies.request(first, end);
+                !self.copies.has_all(first, end)
+            }
+            Stage::Finishing | Stage::Flushing | Stage::Sealing => !self.copies.has_all(first, end),
+        }
     }
 
     fn is_awaited(&self, progress: Progress) -> bool {
@@ -111,24 +124,25 @@ impl Draft {
 
     fn advance(&mut self, context: &mut Context<'_>, data_writes: usize) {
         match self.stage {
-            Stage::Draining if self.purpose == Purpose::Repair || data_writes == 0 => self.copy_from(context, 0),
-            Stage::Holding if data_writes <= self.held.len() => self.flush(context),
+            Stage::Draining if data_writes <= self.held.len() => self.copy_from(context, 0),
             Stage::Copying(cursor) => self.copy_from(context, cursor),
-            Stage::Opening | Stage::Draining | Stage::Holding | Stage::Flushing | Stage::Sealing => {}
+            Stage::Opening | Stage::Draining | Stage::Finishing | Stage::Flushing | Stage::Sealing => {}
+        }
+        if self.stage == Stage::Finishing && self.copies.is_idle() {
+            self.flush(context);
         }
     }
 
-    /// Requests copies of more differing blocks, and moves on towards the seal once all are in the store.
-    fn copy_from(&mut self, context: &mut Context<'_>, mut cursor: u64) {
+    /// Requests copies of more differing blocks, and moves on to `Finishing` once all are requested.
+    fn copy_from(&mut self, context: &Context<'_>, mut cursor: u64) {
         let (Some(disk), Some(source)) = (context.disk.attached.as_ref(), context.source) else { return };
         let slot = disk.slot(source.node_id.index());
         let differing = match self.purpose {
             Purpose::OnlineResync => [None, None],
             _ if self.is_invalidated => [disk.before_invalidation.as_ref().map(|before| (before, 0)), None],
-            // The peer's bits also cover everything that was written during an outage. Those blocks are copied on write.
-            Purpose::Resync if source.split_brain.snapshot_is_for_differences && disk.bitmap.count(slot) > 0 => {
-                [Some((&disk.bitmap, slot)), None]
-            }
+            // Either bitmap may also cover the extents of a crash or an added area. Copying on write needs space only for
+            // the blocks that the resync changes.
+            Purpose::Resync if self.is_for_differences => [None, None],
             Purpose::Resync | Purpose::Repair => [Some((&disk.bitmap, slot)), source.bitmap.map(|bits| (bits, 0))],
         };
         // The next run of blocks that is set in either bitmap.
@@ -145,15 +159,7 @@ impl Draft {
             cursor = end.min(first + RUN_BLOCKS_MAX);
             self.copies.request(first, cursor);
         }
-        self.stage = Stage::Copying(cursor);
-        if self.copies.is_idle() && next(cursor).is_none() {
-            if self.purpose == Purpose::Repair {
-                self.stage = Stage::Holding;
-                context.out.needs_another_pass = true;
-            } else {
-                self.flush(context);
-            }
-        }
+        self.stage = if next(cursor).is_some() { Stage::Copying(cursor) } else { Stage::Finishing };
     }
 
     fn flush(&mut self, context: &mut Context<'_>) {
@@ -176,12 +182,12 @@ impl Snapshots {
 
     /// True if the snapshot in creation may be waiting for data writes to end.
     pub(in crate::replica) fn is_draining(&self) -> bool {
-        self.draft.as_ref().is_some_and(|draft| matches!(draft.stage, Stage::Draining | Stage::Holding))
+        self.draft.as_ref().is_some_and(|draft| draft.stage == Stage::Draining)
     }
 
     /// Starts a new snapshot, in place of any that is in creation.
     pub(in crate::replica) fn create(&mut self, context: &mut Context<'_>, request: Request) {
-        let Request { purpose, peer, own, .. } = request;
+        let Request { purpose, is_for_differences, peer, own, .. } = request;
         let Some(disk) = context.disk.attached.as_ref() else { return };
         let (sectors, mark) = (context.disk.sectors, DiskMark::of(&disk.superblock));
         let changed_blocks =
@@ -202,8 +208,18 @@ impl Snapshots {
         self.drop_draft(context);
         self.last_number += 1;
         let (number, stage, copies) = (self.last_number, Stage::Opening, Copies::new(sectors));
-        self.draft =
-            Some(Draft { number, peer, purpose, sectors, stage, mark, copies, is_invalidated, held: Vec::new() });
+        self.draft = Some(Draft {
+            number,
+            peer,
+            purpose,
+            sectors,
+            stage,
+            mark,
+            copies,
+            is_invalidated,
+            is_for_differences,
+            held: Vec::new(),
+        });
         let volume_number = context.disk.settings.number;
         context.out.log(
             LogLevel::Info,
@@ -282,12 +298,7 @@ impl Snapshots {
             self.drop_draft(context);
             return Outcome::FailRepair(reason.to_owned());
         }
-        // Every bit is set after an invalidation under the manager, and on a reverted disk: the whole copy is given up.
-        let is_given_up = context
-            .source_of_differences()
-            .zip(context.disk.attached.as_ref())
-            .is_some_and(|(source, disk)| disk.bits_left(source.node_id) >= disk.bitmap.blocks());
-        if !is_required || is_given_up {
+        if !is_required {
             return self.skip_draft(context, reason);
         }
         self.drop_draft(context);
@@ -303,11 +314,13 @@ impl Snapshots {
 
     /// Lets the resync proceed without a snapshot, as after an `invalidate`, where the operator wants the peer's data
     /// regardless.
-    pub(super) fn skip_draft(&mut self, context: &mut Context<'_>, reason: &str) -> Outcome {
-        let Some(&Draft { peer, purpose, .. }) = self.draft.as_ref() else { return Outcome::Continue };
+    fn skip_draft(&mut self, context: &mut Context<'_>, reason: &str) -> Outcome {
+        let Some(&Draft { peer, purpose, is_for_differences, .. }) = self.draft.as_ref() else {
+            return Outcome::Continue;
+        };
         self.drop_draft(context);
         let number = context.disk.settings.number;
-        let message = if context.disk.record.record().differences == DifferenceState::Found {
+        let message = if is_for_differences {
             format!("volume {number}: the resync overwrites the blocks that differ without saving them: {reason}")
         } else {
             format!(
