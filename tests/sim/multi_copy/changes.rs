@@ -87,7 +87,8 @@ impl Simulation {
     }
 
     pub(super) fn change_site(&mut self) {
-        if let Some(site) = self.unchanging_copies().map(|copies| 1 - copies.set.site) {
+        let other_site = |set: &CopySet| set.copies().map(|(_, entry)| entry.site).find(|site| *site != set.site);
+        if let Some(site) = self.unchanging_copies().and_then(|copies| other_site(&copies.set)) {
             self.count("changes of site");
             self.begin_change(Change::Site(site));
         }

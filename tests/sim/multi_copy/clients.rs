@@ -13,6 +13,9 @@ use shimai::replica::event::{Event, Request, RequestKind};
 use super::ledger::{CELL_SECTORS, Stamp, stamp_in, stamped};
 use super::simulation::{HostId, NAMES, Scheduled, Simulation};
 use crate::contents::SECTOR;
+use crate::profile::{MICROSECOND, MILLISECOND};
+
+const EXTRA_BURSTS_MAX: u32 = 16;
 
 #[derive(Debug)]
 enum Operation {
@@ -40,6 +43,7 @@ struct Pending {
 pub(super) struct Clients {
     pending: BTreeMap<u64, Pending>,
     next_request: u64,
+    extra_bursts: u32,
     /// The cell at which a large burst continues.
     cursor: usize,
     /// When the last request that succeeded was submitted.
@@ -64,6 +68,22 @@ impl Simulation {
             let gap = self.rng.within(self.profile.gap / 50, self.profile.gap);
             self.after(gap, Scheduled::Burst);
             let count = if self.faults.is_active { self.rng.within(1, self.profile.burst_max) } else { 1 };
+            self.send_requests(count);
+        }
+    }
+
+    /// Sometimes schedules a burst for the next moments. Sessions change their stage too fast for the regular bursts.
+    pub(super) fn maybe_send_burst(&mut self) {
+        if self.faults.injected > 0 && self.clients.extra_bursts < EXTRA_BURSTS_MAX && self.rng.chance(300) {
+            self.clients.extra_bursts += 1;
+            let delay = self.rng.spread(20 * MICROSECOND, 20 * MILLISECOND);
+            self.after(delay, Scheduled::ExtraBurst);
+        }
+    }
+
+    pub(super) fn on_extra_burst(&mut self) {
+        if !self.clients.are_stopped {
+            let count = self.rng.within(1, 3);
             self.send_requests(count);
         }
     }

@@ -134,7 +134,7 @@ impl Daemon {
     pub(super) fn handle(&mut self, sim: &mut Simulation, input: DaemonInput) {
         self.clock = sim.clock(self.host);
         self.apply_committed(sim);
-        let is_tick = matches!(input, DaemonInput::Tick);
+        let is_timer = matches!(input, DaemonInput::Tick | DaemonInput::Wake);
         match input {
             DaemonInput::Message { from, start, message } => self.on_message(sim, from, start, message),
             DaemonInput::Event(event) => self.notify_controller(sim, *event),
@@ -152,8 +152,19 @@ impl Daemon {
             DaemonInput::Wake => self.needs_look |= self.wake_at.take_if(|at| *at <= sim.now).is_some(),
         }
         self.apply_committed(sim);
-        if is_tick || self.needs_look || !self.has_quorum {
+        if is_timer {
             self.look(sim);
+        } else if self.needs_look && self.wake_at.is_none_or(|at| at > sim.now + sim.profile.look_delay) {
+            let delay = sim.rng.within(sim.profile.look_delay / 2, sim.profile.look_delay);
+            self.wake_after(sim, delay);
+        }
+    }
+
+    /// Has the controller do its work after `delay` at the latest.
+    fn wake_after(&mut self, sim: &mut Simulation, delay: u64) {
+        if self.wake_at.is_none_or(|earlier| sim.now + delay < earlier) {
+            self.wake_at = Some(sim.now + delay);
+            sim.send_input(self.host, delay, Input::Daemon(DaemonInput::Wake));
         }
     }
 
@@ -290,10 +301,7 @@ impl Daemon {
         self.controller.check();
         self.needs_look = false;
         let at = sim.hosts[self.host].clock.when(self.controller.next_deadline()).max(sim.now + MILLISECOND);
-        if self.wake_at.is_none_or(|earlier| at < earlier) {
-            self.wake_at = Some(at);
-            sim.send_input(self.host, at - sim.now, Input::Daemon(DaemonInput::Wake));
-        }
+        self.wake_after(sim, at - sim.now);
     }
 
     fn notify_controller(&mut self, sim: &mut Simulation, event: Event<'_>) {

@@ -85,6 +85,9 @@ impl Simulation {
                         self.count("returns by bitmap");
                     }
                 }
+                if was != Some(peer.state) && peer.state != CopyState::Unusable {
+                    self.maybe_send_burst();
+                }
             }
         }
         self.check_consistency(host);

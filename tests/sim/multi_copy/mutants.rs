@@ -4,9 +4,9 @@ use shimai::model::mutants::Mutant;
 
 use super::profile::Fault::{
     BlankDisk, ChangeSite, CutAllData, CutLink, DoublePowerLoss, Exclude, Force, Isolate, Kill, Lag, Move, Pause,
-    PowerLoss, Reset, TotalPowerLoss,
+    PowerLoss, Reset, Standby, TotalPowerLoss,
 };
-use super::profile::{Fault, Profile};
+use super::profile::Profile;
 use crate::mutants::MutantCase;
 
 pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
@@ -19,38 +19,33 @@ pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::ClearUncomparedWithoutMerge, 1000, blank_disks),
     (Mutant::SkipSlotMerge, 1000, blank_disks),
     (Mutant::ForgetPendingWrites, 1000, Profile::synchronous),
-    (Mutant::AcceptOldSession, 1000, |seed| busy(Profile::synchronous(seed), &[Exclude, Isolate, Pause, Force, Reset])),
-    (Mutant::ClearBeforeRetire, 1000, |seed| busy(Profile::synchronous(seed), &[Reset, CutLink, PowerLoss])),
-    (Mutant::TrustCopyBeforeRetire, 1000, |seed| busy(Profile::diskless(seed), &[Reset, CutLink, Kill])),
+    (Mutant::AcceptOldSession, 1000, |seed| {
+        Profile::synchronous(seed).with_many(&[Exclude, Isolate, Pause, Force, Reset])
+    }),
+    (Mutant::ClearBeforeRetire, 1000, |seed| Profile::synchronous(seed).with_many(&[Reset, CutLink, PowerLoss])),
+    (Mutant::TrustCopyBeforeRetire, 1000, |seed| Profile::diskless(seed).with_many(&[Reset, CutLink, Kill])),
     (Mutant::MarkOnlyUnwrittenWrites, 1000, power_losses),
     (Mutant::SessionWithoutFlush, 1000, power_losses),
     (Mutant::CountedTargetInconsistent, 1000, Profile::synchronous),
-    (Mutant::JoiningCopyNotRequired, 1000, |seed| busy(Profile::two_sites(seed), &[ChangeSite, Reset, Lag])),
-    (Mutant::ResyncOutlivesSource, 1000, |seed| busy(Profile::diskless(seed), &[Kill, PowerLoss, Reset])),
+    (Mutant::JoiningCopyNotRequired, 1000, |seed| Profile::two_sites(seed).with_many(&[ChangeSite, Reset, Lag])),
+    (Mutant::ResyncOutlivesSource, 1000, |seed| Profile::diskless(seed).with_many(&[Kill, PowerLoss, Reset])),
     (Mutant::BlankDiskTakenAsCompared, 1000, blank_disks),
     (Mutant::ConfirmResyncBeforeFlush, 1000, power_losses),
     (Mutant::ReplyWithoutDrop, 1000, Profile::synchronous),
-    (Mutant::SharedSlotHoldsOnePeer, 1000, |seed| {
-        busy(Profile::synchronous(seed), &[CutAllData, Fault::Standby, Kill])
-    }),
-    (Mutant::CountBeforeConfirmation, 1000, |seed| busy(Profile::two_sites(seed), &[ChangeSite])),
+    (Mutant::SharedSlotHoldsOnePeer, 1000, |seed| Profile::synchronous(seed).with_many(&[CutAllData, Standby, Kill])),
+    (Mutant::CountBeforeConfirmation, 1000, |seed| Profile::two_sites(seed).with_many(&[ChangeSite])),
     (Mutant::CopyUnpinsBeforeRetire, 200, |seed| Profile::synchronous(seed).large()),
-    (Mutant::MirroredWriteClearsBit, 1000, |seed| busy(Profile::synchronous(seed), &[Reset, Kill, Move])),
+    (Mutant::MirroredWriteClearsBit, 1000, |seed| Profile::synchronous(seed).with_many(&[Reset, Kill, Move])),
     (Mutant::GenerationBeforeBits, 1000, blank_disks),
     (Mutant::DropBelowMinimum, 1000, Profile::synchronous),
     (Mutant::RemoveBeforeReplacement, 200, |seed| Profile::changing(seed).only_changes()),
 ];
 
-/// Injects more faults than usual, and only these.
-fn busy(profile: Profile, faults: &[Fault]) -> Profile {
-    Profile { timed_faults: 6, triggered_faults: 6, ..profile.with_faults(faults) }
-}
-
 fn power_losses(seed: u64) -> Profile {
-    busy(Profile::synchronous(seed), &[PowerLoss, DoublePowerLoss, TotalPowerLoss, Kill, Reset])
+    Profile::synchronous(seed).with_many(&[PowerLoss, DoublePowerLoss, TotalPowerLoss, Kill, Reset])
 }
 
 /// Copies get a full resync while others are away.
 fn blank_disks(seed: u64) -> Profile {
-    busy(Profile::synchronous(seed), &[BlankDisk, BlankDisk, CutAllData, PowerLoss])
+    Profile::synchronous(seed).with_many(&[BlankDisk, BlankDisk, CutAllData, PowerLoss])
 }

@@ -97,6 +97,9 @@ const COMMON_FAULTS: &[Fault] = &[
     Fault::PauseSync,
 ];
 
+const CHANGES: &[Fault] = &[Fault::AddCopy, Fault::RemoveCopy, Fault::ReplaceCopy, Fault::Grow];
+const SITE_FAULTS: &[Fault] = &[Fault::CutSites, Fault::ChangeSite, Fault::ChangeSite, Fault::Force];
+
 /// The features that a run uses besides synchronous copies.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Features {
@@ -157,6 +160,8 @@ pub(crate) struct Profile {
     pub(crate) splits: u64,
     /// True if messages and disk operations are sometimes very slow while faults are injected.
     pub(crate) has_delays: bool,
+    /// The longest time by which a manager delays its work, and so batches its inputs.
+    pub(crate) look_delay: u64,
     /// The longest time between two bursts of requests.
     pub(crate) gap: u64,
     pub(crate) burst_max: u64,
@@ -215,6 +220,20 @@ impl Profile {
         Self::draw(seed, Features { diskless: true, ..Features::default() })
     }
 
+    /// Injects more faults than usual, and only these.
+    pub(crate) fn with_many(self, faults: &[Fault]) -> Self {
+        Self { timed_faults: 5, triggered_faults: 8, latency_limit: None, ..self.with_faults(faults) }
+    }
+
+    /// Like `with_many`, for a list of names such as `Kill,Reset`.
+    pub(super) fn with_named_faults(self, names: &str) -> Self {
+        let parse = |name: &str| {
+            let mut known = [COMMON_FAULTS, CHANGES, SITE_FAULTS, &[Fault::Verify]].into_iter().flatten();
+            *known.find(|fault| format!("{fault:?}") == name).unwrap_or_else(|| panic!("{name:?} is not a fault"))
+        };
+        self.with_many(&names.split(',').map(parse).collect::<Vec<_>>())
+    }
+
     /// Replaces the faults to choose from.
     pub(crate) fn with_faults(self, faults: &[Fault]) -> Self {
         Self { faults: faults.to_vec(), ..self }
@@ -230,8 +249,6 @@ impl Profile {
         self.volume.discard_granularity = 0;
         self.volume.resync = ResyncSettings { rate_kib: 1 << 20, plan_ahead: 0, min_rate_kib: 0, ..self.volume.resync };
         Self {
-            origin: Origin::Seeded,
-            volumes: 1,
             data_bytes: extents * EXTENT_BLOCKS * 4096,
             blocks: (1..extents).map(|extent| extent * EXTENT_BLOCKS).collect(),
             window: 4 << 20,
@@ -240,8 +257,13 @@ impl Profile {
             gap: SECOND,
             timed_faults: 2,
             triggered_faults: 1,
-            ..self
+            ..self.seeded()
         }
+    }
+
+    /// Starts from disks that were built equal. The catalog does that only for a single volume.
+    fn seeded(self) -> Self {
+        Self { origin: Origin::Seeded, volumes: 1, ..self }
     }
 
     /// Verifies during the faults, and repairs a corrupted block at the end. The volume is small, because digests are
@@ -254,26 +276,24 @@ impl Profile {
     /// Changes the copies while nothing fails, so that no copy may be dropped unless it leaves.
     pub(crate) fn only_changes(self) -> Self {
         let faults = [Fault::ReplaceCopy, Fault::ReplaceCopy, Fault::AddCopy, Fault::RemoveCopy, Fault::Grow];
-        Self { has_delays: false, origin: Origin::Seeded, ..self.with_faults(&faults) }
+        Self { has_delays: false, ..self.seeded().with_faults(&faults) }
     }
 
     /// Breaks only the links to the asynchronous copies, which must not delay any write.
     fn only_site_link_faults(self) -> Self {
         Self {
             has_delays: false,
-            origin: Origin::Seeded,
             disk_latency: vec![MILLISECOND / 2; self.hosts],
             link_latency: MILLISECOND / 5,
             site_latency: 200 * MILLISECOND,
             latency_limit: Some(100 * MILLISECOND),
-            ..self.with_faults(&[Fault::CutSites])
+            ..self.seeded().with_faults(&[Fault::CutSites])
         }
     }
 
     /// True if nothing fails in this run.
     pub(super) fn is_fault_free(&self) -> bool {
-        let commands = [Fault::AddCopy, Fault::RemoveCopy, Fault::ReplaceCopy, Fault::Grow];
-        !self.has_delays && self.faults.iter().all(|fault| commands.contains(fault))
+        !self.has_delays && self.faults.iter().all(|fault| CHANGES.contains(fault))
     }
 
     pub(crate) fn draw(seed: u64, features: Features) -> Self {
@@ -312,13 +332,14 @@ impl Profile {
             window: rng.spread(256 << 10, 4 << 20),
             splits: if rng.chance(100) { 200 } else { 0 },
             has_delays: rng.chance(700),
+            look_delay: *rng.pick(&[0, 2, 5, 5, 10, 10, 20, 20]) * MILLISECOND,
             gap: rng.spread(150 * MILLISECOND, 600 * MILLISECOND),
             burst_max: rng.within(2, 5),
             faults: draw_faults(features, rng),
             timed_faults: rng.within(1, 5),
             triggered_faults: rng.within(0, 4),
-            horizon: rng.spread(SECOND, 6 * SECOND),
-            duration: rng.spread(200 * MILLISECOND, 4 * SECOND),
+            horizon: rng.spread(SECOND / 2, 4 * SECOND),
+            duration: rng.spread(200 * MILLISECOND, 3 * SECOND),
             latency_limit: None,
             ends_with_corruption: false,
         }
@@ -400,12 +421,10 @@ fn draw_peer(rng: &mut Rng) -> PeerSettings {
 fn draw_faults(features: Features, rng: &mut Rng) -> Vec<Fault> {
     let mut faults: Vec<Fault> = (0..rng.within(2, 6)).map(|_| *rng.pick(COMMON_FAULTS)).collect();
     if features.changes {
-        let changes = [Fault::AddCopy, Fault::RemoveCopy, Fault::ReplaceCopy, Fault::Grow];
-        faults.extend((0..3).map(|_| *rng.pick(&changes)));
+        faults.extend((0..3).map(|_| *rng.pick(CHANGES)));
     }
     if features.sites {
-        faults
-            .extend((0..2).map(|_| *rng.pick(&[Fault::CutSites, Fault::ChangeSite, Fault::ChangeSite, Fault::Force])));
+        faults.extend((0..2).map(|_| *rng.pick(SITE_FAULTS)));
     }
     faults
 }

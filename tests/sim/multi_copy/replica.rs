@@ -104,6 +104,7 @@ impl Simulation {
     pub(super) fn on_replica_input(&mut self, host: HostId, input: ReplicaInput) {
         let current = self.hosts[host].replica.as_ref().map(|replica| replica.run);
         match input {
+            ReplicaInput::Order { .. } if self.hosts[host].daemon.is_none() => {}
             ReplicaInput::Order { ticket, order } => self.execute(host, ticket, *order),
             ReplicaInput::View { run, view } if current == Some(run) => {
                 let latest = self.hosts[host].daemon.as_ref().and_then(|daemon| daemon.view.as_ref());

@@ -45,8 +45,11 @@ fn run_phases(sim: &mut Simulation) {
     }
     sim.begin_faults();
     sim.run(sim.profile.horizon);
+    // The recovery from one fault may trigger the next.
+    while sim.failure.is_none() && sim.now < sim.faults.busy_until + POLL_INTERVAL {
+        sim.run(POLL_INTERVAL);
+    }
     sim.end_faults();
-    sim.run(sim.faults.busy_until.saturating_sub(sim.now));
     run_until_serving(sim);
     sim.clients.are_stopped = true;
     run_until(sim, |sim| sim.recovery_blocker().or_else(|| sim.unfinished_work()));
@@ -102,6 +105,8 @@ fn print_failures(totals: &Totals) {
 
 /// Runs as many seeds as the environment requests. Each of `coverage` must be counted that often per 1000 seeds.
 fn run_seeds(test: &str, generate: fn(u64) -> Profile, coverage: &[(&str, u64)]) {
+    let names = std::env::var("SHIMAI_COPIES_FAULTS").ok();
+    let generate = |seed| names.iter().fold(generate(seed), |profile, names| profile.with_named_faults(names));
     if let Some(seed) = env_number("SHIMAI_COPIES_SEED") {
         let outcome = run(generate(seed), true);
         outcome.timeline.iter().for_each(|line| println!("{line}"));
@@ -118,7 +123,7 @@ fn run_seeds(test: &str, generate: fn(u64) -> Profile, coverage: &[(&str, u64)])
         panic!("for the timeline: SHIMAI_COPIES_SEED={seed} cargo test --release --test sim {test} -- --nocapture");
     }
     // With few seeds, a rare event may not occur.
-    for (what, per_mille) in coverage.iter().filter(|_| totals.seeds >= 500) {
+    for (what, per_mille) in coverage.iter().filter(|_| totals.seeds >= 500 && names.is_none()) {
         let count = totals.count(what);
         assert!(count * 1000 >= totals.seeds * per_mille, "only {count} {what} in {} runs", totals.seeds);
     }

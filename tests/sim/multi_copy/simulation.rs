@@ -60,6 +60,8 @@ pub(super) enum Scheduled {
     },
     Network(NetworkEvent),
     Burst,
+    /// A few requests during a step of a session.
+    ExtraBurst,
     Operator,
     TimedFault,
     Repair(Repair),
@@ -175,6 +177,7 @@ impl Simulation {
             Scheduled::DiskEnds { host, device, number } => self.on_disk_end(host, device, number),
             Scheduled::Network(event) => self.on_network_event(event),
             Scheduled::Burst => self.on_burst(),
+            Scheduled::ExtraBurst => self.on_extra_burst(),
             Scheduled::Operator => self.run_operator(),
             Scheduled::TimedFault => self.arm_fault(),
             Scheduled::Repair(repair) => self.repair(repair),
