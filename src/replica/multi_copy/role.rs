@@ -143,8 +143,13 @@ impl Resource {
     fn prepare_primary_disk(&mut self, volume: VolumeIndex) {
         let found = self.classify_own(volume);
         let merge_number = self.copies.view.as_ref().map_or(0, |view| view.generations.merge_number);
+        let view = self.copies.view.as_ref();
+        let oldest = view.and_then(|view| view.generations.oldest.get(&self.settings.node_name)).copied().unwrap_or(0);
         let (must_merge, is_full) = match found {
-            Some(DiskMatch::Current(number) | DiskMatch::Diverged(number)) => (number < merge_number, false),
+            // A disk may have been reverted before it was promoted alone.
+            Some(DiskMatch::Current(number) | DiskMatch::Diverged(number)) if number >= oldest => {
+                (number < merge_number, false)
+            }
             _ => (false, true),
         };
         if found == Some(DiskMatch::Blank) {
