@@ -68,7 +68,7 @@ impl Resource {
     /// Drops the disk after a failed operation, whatever `on-io-error` says. A failed read keeps the only good copy.
     pub(in crate::replica) fn apply_multi_copy_error_policy(&mut self, volume: VolumeIndex, attempt: Attempt) {
         let has_other_copy = match self.role {
-            Role::Primary => !self.copies_at(Stage::Synchronized).is_empty(),
+            Role::Primary => !(self.copies_at(Stage::Resyncing) & self.copies.members.counted).is_empty(),
             _ => !self.copies.members.counted.without(self.settings.node_id).is_empty(),
         };
         if attempt != Attempt::Read || has_other_copy {
