@@ -170,8 +170,8 @@ impl Resource {
     fn take_session_size(&mut self, volume: VolumeIndex, terms: SessionTerms) {
         self.copies.handler_failure = None;
         self.set_copy_stage(volume, CopyStage::Sizing);
-        if terms.is_full {
-            // Added space is marked and not zeroed, since every block is copied anyway.
+        if terms.is_full || !is_consistent(self.volumes[volume].disk_state) {
+            // The added space is marked and copied. An Inconsistent disk may be smaller because it was truncated.
             self.set_size(volume, terms.sectors, true);
         } else {
             self.change_size(volume, terms.sectors);
