@@ -265,7 +265,8 @@ impl Resource {
 
     /// True if the Primary waits for this copy, as far as this node knows.
     pub(super) fn is_synchronous(&self, session: CopySession) -> bool {
-        session.terms.is_required || self.copies.members.local.contains(self.node_of(session.peer))
+        let members = &self.copies.members;
+        members.counted.contains(self.settings.node_id) || members.local.contains(self.node_of(session.peer))
     }
 
     fn report_synced(&mut self, volume: VolumeIndex, peer: PeerIndex) {
