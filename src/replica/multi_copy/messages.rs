@@ -3,7 +3,9 @@
 //! Invariant: a node accepts writes and reads only from the Primary of a session that it has accepted.
 
 use super::remote_reads::is_remote_read;
+use crate::metadata::layout::DEVICE_BYTES_MAX;
 use crate::model::state::ConnectionState;
+use crate::model::units::SECTOR_BYTES;
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::node_set::NodeSet;
@@ -38,6 +40,7 @@ impl Resource {
     ) -> Result<(), Unexpected> {
         use CopyMessage as M;
         match message {
+            M::Status(status) if status.sectors > DEVICE_BYTES_MAX / SECTOR_BYTES => return Err(Unexpected),
             M::Status(status) => self.on_status(volume, peer, status),
             M::BeginSession(terms) => self.on_begin_session(volume, peer, terms)?,
             M::Accepted => self.on_session_accepted(volume, peer)?,
