@@ -14,7 +14,7 @@ use crate::daemon::running::RunningResource;
 use crate::daemon::server::ReplySink;
 use crate::daemon::{cluster, operate};
 use crate::model::copies::CopySet;
-use crate::model::state::Role;
+use crate::model::state::{DiskState, Role};
 
 /// How long the command waits for the promotion that follows the grant.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -29,7 +29,7 @@ pub(in crate::daemon) async fn force(
     let name = request.resource.as_deref().unwrap_or_default();
     cluster::wait_for_disks(node, name, out).await;
     let Some(running) = node.find(name).filter(|running| running.is_multi_copy()) else {
-        record_rules(node, name, None).await?;
+        record_rules(node, request, None).await?;
         operate::run_on_all(node, request, out).await?;
         return cluster::force(node, name).await;
     };
@@ -38,7 +38,7 @@ pub(in crate::daemon) async fn force(
         let message = format!("this node has no copy of {name}; force the node that has the data to keep");
         return Err(RequestError::Cluster { message, is_usage: false, next: Some(format!("status {name}")) });
     }
-    record_rules(node, name, Some(&running)).await?;
+    record_rules(node, request, Some(&running)).await?;
     cluster::force(node, name).await?;
     out.set_waiting_for(format!("the promotion of {name}"));
     if tokio::time::timeout(PROMOTION_TIMEOUT, wait_for_promotion(&running)).await.is_err() {
@@ -51,12 +51,24 @@ pub(in crate::daemon) async fn force(
 }
 
 /// Makes the grant record of a `.res` resource follow the same rules as the running resource.
-async fn record_rules(node: &Node, name: &str, multi_copy: Option<&RunningResource>) -> Result<(), RequestError> {
+async fn record_rules(
+    node: &Node,
+    request: &Request,
+    multi_copy: Option<&RunningResource>,
+) -> Result<(), RequestError> {
+    let name = request.resource.as_deref().unwrap_or_default();
     let Some(manager) = node.try_manager() else { return Ok(()) };
     let state = manager.consensus().latest();
     let is_recorded = state.grants.copies(name).is_some() == multi_copy.is_some();
-    if is_recorded || state.catalog().volumes.contains_key(name) || node.find(name).is_none() {
+    if is_recorded || state.catalog().volumes.contains_key(name) {
         return Ok(());
+    }
+    // The old record is lost with this change, so the force that follows must be able to succeed.
+    let running = node.require(name)?;
+    running.volumes(request.volume)?;
+    if running.status().await?.volumes.iter().any(|volume| volume.disk <= DiskState::Negotiating) {
+        let message = format!("a disk of {name} is not attached on this node; nothing was changed");
+        return Err(RequestError::Cluster { message, is_usage: false, next: Some(format!("why {name}")) });
     }
     let mut set = multi_copy.map(|_| super::copy_set(&node.config_for(name)?, name)).transpose()?;
     if let Some(set) = &mut set {
