@@ -60,7 +60,9 @@ fn force_losses(common: &Common, target: &Target) -> anyhow::Result<Result<Vec<S
     let copies = if may_have_copies { daemon_info(&common.socket()).copies } else { Default::default() };
     let of_resource = |status: &ResourceStatus| {
         if let Some(copies) = copies.get(&status.name) {
-            return Vec::from_iter(crate::watch::copies::force_warning(&status.name, &status.node_name, copies));
+            let is_inconsistent = status.volumes.iter().any(|volume| volume.disk == DiskState::Inconsistent);
+            let warning = crate::watch::copies::force_warning(&status.name, &status.node_name, is_inconsistent, copies);
+            return Vec::from_iter(warning);
         }
         let report = reports.iter().find(|report| report.name == status.name && status.peers.len() < 2);
         report.map_or_else(

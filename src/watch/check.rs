@@ -138,7 +138,8 @@ fn lag_failure(resource: &ResourceReport, lag_bytes: Option<u64>) -> Option<Stri
     if peers.len() > 1 && resource.status.volumes.iter().all(|volume| volume.client) {
         return fail_unless(resource.copies() > 0, "no UpToDate data is reachable");
     }
-    let is_asynchronous = peers.len() > 1 && peer.is_some_and(|peer| peer.protocol == Some('A'));
+    let is_asynchronous =
+        resource.status.shows_multi_copy_rules() && peer.is_some_and(|peer| peer.protocol == Some('A'));
     // The lag is unknown until the bitmaps have been exchanged.
     let is_known = resource.disk() >= DiskState::Inconsistent
         && links().all(|link| !matches!(link.replication, C::WfBitMapT | C::StartingSyncT));

@@ -122,7 +122,7 @@ pub(crate) fn warnings(name: &str, status: &CopyStatus) -> Vec<Warning> {
 }
 
 /// What `primary --force` on node `own` would discard. `None` if that copy has every acknowledged write.
-pub(crate) fn force_warning(name: &str, own: &str, status: &CopyStatus) -> Option<String> {
+pub(crate) fn force_warning(name: &str, own: &str, is_inconsistent: bool, status: &CopyStatus) -> Option<String> {
     let copy = status.copies.iter().find(|copy| copy.node == own).filter(|copy| !copy.is_in_sync_set)?;
     let others: Vec<&str> = status.disks().filter(|it| it.is_in_sync_set).map(|it| it.node.as_str()).collect();
     if others.is_empty() {
@@ -130,6 +130,10 @@ pub(crate) fn force_warning(name: &str, own: &str, status: &CopyStatus) -> Optio
     }
     let others = others.join(", ");
     Some(match copy.lag_ms {
+        _ if is_inconsistent => format!(
+            "{name}: the copy on {own} is Inconsistent: blank, or a mixture of old and new blocks. A volume may have a \
+             consistent snapshot from before the resync. This will discard the data of these nodes: {others}"
+        ),
         Some(lag_ms) if copy.is_asynchronous => {
             let seconds = seconds(lag_ms);
             format!(

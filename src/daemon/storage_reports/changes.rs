@@ -184,9 +184,9 @@ impl TrackedVolume {
         if before == activity {
             return;
         }
-        // With several peers, an asynchronous copy ends its resync as Outdated, and the source may be diskless.
+        // Under multi-copy rules, an asynchronous copy ends its resync as Outdated, and the source may be diskless.
         let is_current = |disk| disk == DiskState::UpToDate;
-        let is_complete = changes.status.peers.len() > 1
+        let is_complete = changes.status.shows_multi_copy_rules()
             && link.out_of_sync_kib == 0
             && ![volume.disk, link.peer_disk].contains(&DiskState::Inconsistent);
         let is_in_sync =

@@ -29,7 +29,7 @@ fn explanation(fact: impl Into<String>, rule: &str, command: impl Into<Option<St
 pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
     let mut found = suspended(status);
     // With several peers, the status of the copies explains an old disk. These explanations assume a single peer.
-    let is_explained = |disk: DiskState| status.peers.len() <= 1 || disk <= DiskState::Failed;
+    let is_explained = |disk: DiskState| !status.shows_multi_copy_rules() || disk <= DiskState::Failed;
     for volume in status.volumes.iter().filter(|volume| is_explained(volume.disk)) {
         let peer = sole_peer(status).and_then(|peer| Some((peer, peer.volume(volume.number)?)));
         // A volume that the peer lacks cannot get data from there, and `connection` already explains it.
@@ -40,8 +40,10 @@ pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
     }
     for peer in &status.peers {
         found.extend(connection(status, peer));
-        for volume in
-            peer.volumes.iter().filter(|it| status.peers.len() <= 1 || it.replication > ConnectionState::Connected)
+        for volume in peer
+            .volumes
+            .iter()
+            .filter(|it| !status.shows_multi_copy_rules() || it.replication > ConnectionState::Connected)
         {
             match why_causes::stalled(status, peer, volume) {
                 Some(stalled) => found.push(stalled),

@@ -1,8 +1,12 @@
 //! Tests of the texts and metrics about copies.
 
 use super::*;
-use crate::watch::Report;
+use crate::control::status::{ResourceStatus, samples};
+use crate::control::vitals::Vitals;
+use crate::model::state::{DiskState, Role};
+use crate::watch::check::{Check, CheckScope, failure_reason};
 use crate::watch::metrics::{Supplement, render_with};
+use crate::watch::{Report, ResourceReport};
 
 /// Two synchronous copies, an asynchronous one, and a diskless host.
 fn healthy() -> CopyStatus {
@@ -42,13 +46,15 @@ fn warnings_name_the_copy_that_holds_replies_and_the_outvoted_one() {
 #[test]
 fn force_warns_only_outside_the_in_sync_set_and_gives_the_lag() {
     let mut status = healthy();
-    assert_eq!(force_warning("r", "b", &status), None);
-    let warning = force_warning("r", "far", &status).unwrap();
+    assert_eq!(force_warning("r", "b", false, &status), None);
+    let warning = force_warning("r", "far", false, &status).unwrap();
     assert!(warning.contains("at most 1.2 s behind") && warning.ends_with("a, b"), "{warning}");
+    let warning = force_warning("r", "far", true, &status).unwrap();
+    assert!(warning.contains("is Inconsistent") && !warning.contains("behind"), "{warning}");
     status.copies[2].lag_ms = None;
-    assert!(force_warning("r", "far", &status).unwrap().contains("is unknown"));
+    assert!(force_warning("r", "far", false, &status).unwrap().contains("is unknown"));
     status.copies.iter_mut().for_each(|copy| copy.is_in_sync_set = false);
-    assert_eq!(force_warning("r", "a", &status), None, "a new resource has nothing to lose");
+    assert_eq!(force_warning("r", "a", false, &status), None, "a new resource has nothing to lose");
 }
 
 #[test]
@@ -64,4 +70,18 @@ fn metrics_count_only_hosts_with_a_disk() {
         assert!(text.lines().any(|found| found == line), "{line}: {text}");
     }
     assert!(!text.contains("client"), "{text}");
+}
+
+#[test]
+fn only_other_copy_is_healthy_if_it_is_asynchronous() {
+    let mut status = samples::pair();
+    (status.role, status.is_granted, status.volumes[0].disk) = (Role::Secondary, true, DiskState::Outdated);
+    (status.peers[0].role, status.peers[0].protocol) = (Role::Primary, Some('A'));
+    let check = |status: &ResourceStatus| {
+        let resources = vec![ResourceReport { status: status.clone(), vitals: Vitals::default() }];
+        failure_reason(&Report { resources, ..Report::default() }, Check::Replica, CheckScope::default())
+    };
+    assert_eq!(check(&status), None);
+    status.peers[0].protocol = Some('C');
+    assert_eq!(check(&status).as_deref(), Some("data: Outdated"));
 }
