@@ -62,6 +62,8 @@ pub(crate) struct NodeStatus {
     pub(crate) capacity: u64,
     /// The number of slots in the activity log.
     pub(crate) log_slots: u16,
+    /// The latest grant epoch that the sender knows. It accepts no session of an earlier one.
+    pub(crate) epoch: u64,
     /// From a Primary, the lag of the receiver's copy. From any other node, its own.
     pub(crate) lag_ms: Option<u64>,
 }
@@ -189,7 +191,8 @@ impl NodeStatus {
         put_flags(out, [self.is_primary, self.is_paused, self.wants_full_resync]);
         out.put_u8(self.disk.number());
         out.put_u16(self.log_slots);
-        put_numbers(out, [self.generation.0, self.sectors, self.capacity, self.lag_ms.unwrap_or(UNKNOWN_LAG)]);
+        let lag = self.lag_ms.unwrap_or(UNKNOWN_LAG);
+        put_numbers(out, [self.generation.0, self.sectors, self.capacity, self.epoch, lag]);
     }
 
     fn decode(body: &mut Bytes) -> Option<Self> {
@@ -203,6 +206,7 @@ impl NodeStatus {
             generation: GenerationId(number(body)?),
             sectors: number(body)?,
             capacity: number(body)?,
+            epoch: number(body)?,
             lag_ms: Some(number(body)?).filter(|lag| *lag != UNKNOWN_LAG),
         })
     }
@@ -277,8 +281,8 @@ mod tests {
 
     fn any_status() -> impl Strategy<Value = CopyMessage> {
         let (disk, lag) = (proptest::sample::select(DiskState::ALL), proptest::option::of(0..UNKNOWN_LAG));
-        (any::<([bool; 3], [u64; 3], u16)>(), disk, lag).prop_map(|((flags, numbers, log_slots), disk, lag_ms)| {
-            let ([is_primary, is_paused, wants_full_resync], [generation, sectors, capacity]) = (flags, numbers);
+        (any::<([bool; 3], [u64; 4], u16)>(), disk, lag).prop_map(|((flags, numbers, log_slots), disk, lag_ms)| {
+            let ([is_primary, is_paused, wants_full_resync], [generation, sectors, capacity, epoch]) = (flags, numbers);
             let generation = GenerationId(generation);
             let status = NodeStatus {
                 is_primary,
@@ -289,6 +293,7 @@ mod tests {
                 sectors,
                 capacity,
                 log_slots,
+                epoch,
                 lag_ms,
             };
             CopyMessage::Status(status)

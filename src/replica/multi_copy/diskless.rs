@@ -65,7 +65,7 @@ impl Resource {
         let is_ready = |peer: &PeerIndex| {
             let state = &self.copies.peers[*peer];
             let is_invalidated = state.volumes.iter().filter_map(|at| at.status).any(|status| status.wants_full_resync);
-            self.has_current_disks(*peer) && !state.is_primary && !is_invalidated
+            self.has_current_status(*peer) && self.has_current_disks(*peer) && !state.is_primary && !is_invalidated
         };
         let Some(peer) = self.source_candidates().find(is_ready) else { return };
         let is_best = self.source_candidates().next() == Some(peer);

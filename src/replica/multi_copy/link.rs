@@ -98,6 +98,7 @@ impl Resource {
             sectors: state.device_sectors,
             capacity: disk.map_or(0, |disk| disk.capacity()),
             log_slots: disk.map_or(0, |disk| disk.superblock.al_nr_extents as u16),
+            epoch: self.copies.view.as_ref().map_or(0, |view| view.epoch),
             lag_ms: None,
         }
     }

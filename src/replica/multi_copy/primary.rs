@@ -94,7 +94,7 @@ impl Retry {
 /// Whether a session can begin with the disk that a copy reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Readiness {
-    /// The copy has not reported its disk, is attaching it, or is still Primary.
+    /// The copy has not reported its disk under this grant, is attaching it, or is still Primary.
     Unknown,
     Unusable(Obstacle),
     Ready {
@@ -152,9 +152,17 @@ impl Resource {
         Some(self.copies.view.as_ref()?.generations.classify(number, name, status.generation))
     }
 
+    /// True if the peer has reported its disks under the latest grant. An earlier `Status` may have been delayed while
+    /// another Primary changed the disk, and would make a good copy look reverted, blank or Inconsistent.
+    pub(super) fn has_current_status(&self, peer: PeerIndex) -> bool {
+        let epoch = self.copies.view.as_ref().map_or(0, |view| view.epoch);
+        self.copies.peers[peer].volumes.iter().all(|at| at.status.is_some_and(|status| status.epoch >= epoch))
+    }
+
     pub(super) fn readiness(&self, volume: VolumeIndex, peer: PeerIndex) -> Readiness {
         let state = &self.copies.peers[peer];
-        let status = state.volumes[volume].status.filter(|it| !state.is_primary && it.disk != DiskState::Attaching);
+        let is_known = !state.is_primary && self.has_current_status(peer);
+        let status = state.volumes[volume].status.filter(|it| is_known && it.disk != DiskState::Attaching);
         let (Some(status), Some(view)) = (status, &self.copies.view) else { return Readiness::Unknown };
         let (is_full, must_merge) = match self.classify_peer(volume, peer) {
             None => return Readiness::Unusable(Obstacle::NoDisk),
