@@ -52,6 +52,7 @@ impl Resource {
             assert!(state.session.is_none() || self.volumes[volume].has_disk(), "a copy's session needs its disk");
             let is_accepted = self.copy_stage(volume) >= Some(CopyStage::Exchanging);
             assert!(is_accepted || !self.has_received_writes(volume), "received writes end with their session");
+            assert!(state.received.are_pinned(), "a received write pins its extents until it is retired");
             assert!(is_primary || state.writes.keys().len() == 0, "only a Primary has submitted writes");
             for peer in self.peers.indices() {
                 let Some(session) = self.session(volume, peer) else { continue };

@@ -42,6 +42,11 @@ impl ReceivedWrites {
         self.queue.iter().map(|write| write.range)
     }
 
+    /// True if each write that the disk has completed still pins its extents.
+    pub(super) fn are_pinned(&self) -> bool {
+        self.queue.iter().all(|write| !write.is_done || write.pin.is_some()) || Mutant::CopySkipsActivityLog.active()
+    }
+
     fn pop(&mut self) -> Option<ReceivedWrite> {
         self.queue.pop_front().inspect(|_| self.front += 1)
     }
