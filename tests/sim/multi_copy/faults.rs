@@ -6,7 +6,7 @@ use shimai::replica::event::Command;
 
 use super::daemon::DaemonInput;
 use super::disks::Storage;
-use super::profile::Fault;
+use super::profile::{Fault, Step};
 use super::replica::AfterReply;
 use super::simulation::{HostId, Input, NAMES, RESOURCE, Scheduled, Simulation};
 use crate::profile::MILLISECOND;
@@ -49,6 +49,9 @@ impl Simulation {
             let delay = self.rng.below(self.profile.horizon);
             self.after(delay, Scheduled::TimedFault);
         }
+        for step in self.profile.script.clone() {
+            self.after(step.at, Scheduled::Step(step));
+        }
         if self.profile.faults.contains(&Fault::OldImage) {
             self.take_image();
         }
@@ -89,7 +92,7 @@ impl Simulation {
         if let Some(due) = self.faults.countdowns.iter().position(|left| *left == 0) {
             self.faults.countdowns.swap_remove(due);
             let fault = *self.rng.pick(&self.profile.faults);
-            self.inject(fault);
+            self.inject_anywhere(fault);
         }
     }
 
@@ -101,13 +104,22 @@ impl Simulation {
         (host + 1 + self.rng.below(self.hosts.len() as u64 - 1) as HostId) % self.hosts.len()
     }
 
-    fn inject(&mut self, fault: Fault) {
+    fn inject_anywhere(&mut self, fault: Fault) {
         let host = self.log.holder().filter(|_| self.rng.chance(250)).unwrap_or_else(|| self.any_host());
         let other = self.log.holder().filter(|it| *it != host && self.rng.chance(700));
         let other = other.unwrap_or_else(|| self.other_host(host));
         // Half of the durations are spread over all magnitudes, and the other half are long.
         let shortest = if self.rng.coin() { 5 * MILLISECOND } else { self.profile.duration / 2 };
         let duration = self.rng.spread(shortest, self.profile.duration);
+        self.inject(fault, [host, other], duration);
+    }
+
+    pub(super) fn run_step(&mut self, step: Step) {
+        self.inject(step.fault, step.hosts, step.duration);
+        self.send_requests(step.requests);
+    }
+
+    fn inject(&mut self, fault: Fault, [host, other]: [HostId; 2], duration: u64) {
         let until = self.now + duration;
         self.note(|| {
             format!("FAULT {fault:?} on {} ({}) for {} ms", NAMES[host], NAMES[other], duration / MILLISECOND)
@@ -122,6 +134,10 @@ impl Simulation {
             Fault::CutData if self.rng.coin() => self.block(host, other, until),
             Fault::CutData => self.block(other, host, until),
             Fault::CutLink => self.block_both(host, other, until),
+            Fault::BreakLink => {
+                self.block_both(host, other, until);
+                self.reset_link(host, other);
+            }
             Fault::CutAllData => others.for_each(|other| self.block_both(host, other, until)),
             Fault::CutSites => self.cut_sites(until),
             Fault::Reset => self.reset_connection(host),

@@ -5,6 +5,7 @@
 //! runner                seeds, tests and reports
 //! mutants               deliberate bugs that must be found
 //! profile               the parameters of a run, drawn from its seed
+//! scripts               runs with a fixed sequence of faults
 //! simulation            event queue and hosts
 //! log                   the committed log, and the checks of its entries
 //! daemon, replica       the two state machines of a host, and their I/O
@@ -33,4 +34,5 @@ mod operator;
 pub(crate) mod profile;
 mod replica;
 pub(crate) mod runner;
+mod scripts;
 mod simulation;

@@ -285,6 +285,16 @@ impl Simulation {
         }
     }
 
+    /// Breaks every connection between two hosts.
+    pub(super) fn reset_link(&mut self, one: HostId, other: HostId) {
+        for end in 0..self.network.ends.len() {
+            let (ours, theirs) = (&self.network.ends[end], &self.network.ends[end ^ 1]);
+            if (ours.host, theirs.host) == (one, other) && ours.state != EndState::Gone {
+                self.break_connection(end, 5 * MILLISECOND);
+            }
+        }
+    }
+
     /// Closes the sockets of a replica that has ended. After a power loss the peers notice late.
     pub(super) fn drop_sockets(&mut self, host: HostId, is_power_lost: bool) {
         for end in 0..self.network.ends.len() {

@@ -27,6 +27,8 @@ pub(crate) enum Fault {
     CutLink,
     /// All replication links of a host deliver nothing for a while.
     CutAllData,
+    /// Like `CutLink`, but its connections are reset at once.
+    BreakLink,
     /// One replication connection is reset.
     Reset,
     /// A host loses its control links.
@@ -66,10 +68,24 @@ pub(crate) enum Fault {
     ChangeSite,
 }
 
+/// A fault of a script.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Step {
+    /// The time since the faults began.
+    pub(crate) at: u64,
+    pub(crate) fault: Fault,
+    /// The host that the fault hits, and the other end if it hits a link.
+    pub(crate) hosts: [usize; 2],
+    pub(crate) duration: u64,
+    /// The number of requests that clients send right after the fault.
+    pub(crate) requests: u64,
+}
+
 const COMMON_FAULTS: &[Fault] = &[
     Fault::CutControl,
     Fault::CutData,
     Fault::CutLink,
+    Fault::BreakLink,
     Fault::CutAllData,
     Fault::Reset,
     Fault::Reset,
@@ -170,6 +186,8 @@ pub(crate) struct Profile {
     /// The number of faults at random times, and the number right after a change of state.
     pub(crate) timed_faults: u64,
     pub(crate) triggered_faults: u64,
+    /// The faults that occur at fixed times.
+    pub(crate) script: Vec<Step>,
     /// How long faults are injected.
     pub(crate) horizon: u64,
     /// The longest duration of a fault.
@@ -293,7 +311,7 @@ impl Profile {
 
     /// True if nothing fails in this run.
     pub(super) fn is_fault_free(&self) -> bool {
-        !self.has_delays && self.faults.iter().all(|fault| CHANGES.contains(fault))
+        !self.has_delays && self.script.is_empty() && self.faults.iter().all(|fault| CHANGES.contains(fault))
     }
 
     pub(crate) fn draw(seed: u64, features: Features) -> Self {
@@ -307,7 +325,7 @@ impl Profile {
         let set = draw_set(features, origin, has_majority, rng);
         let hosts = (set.hosts.len() + usize::from(features.changes)).clamp(3, NAMES.len());
         let has_external_metadata = !features.changes && rng.chance(150);
-        let mut blocks: Vec<u64> = (EXTENT_BLOCKS + 4..EXTENT_BLOCKS + 16).collect();
+        let mut blocks: Vec<u64> = (EXTENT_BLOCKS + 2..).take(*rng.pick(&[6, 14, 28, 28])).collect();
         let data_bytes = (EXTENT_BLOCKS + 32) * 4096;
         blocks.extend(features.changes.then_some(data_bytes / 4096 + 16));
         let link_latency = rng.spread(50 * MICROSECOND, 3 * MILLISECOND);
@@ -338,6 +356,7 @@ impl Profile {
             faults: draw_faults(features, rng),
             timed_faults: rng.within(1, 5),
             triggered_faults: rng.within(0, 4),
+            script: Vec::new(),
             horizon: rng.spread(SECOND / 2, 4 * SECOND),
             duration: rng.spread(200 * MILLISECOND, 3 * SECOND),
             latency_limit: None,

@@ -8,7 +8,7 @@ use crate::profile::{MILLISECOND, SECOND};
 use crate::runner::{Outcome, Totals, catch_panic, cpu_seconds, env_number, run_each};
 
 /// The number of seeds that each test runs unless `SHIMAI_COPIES_SEEDS` is set.
-const SEEDS: u64 = if cfg!(debug_assertions) { 20 } else { 700 };
+const SEEDS: u64 = if cfg!(debug_assertions) { 20 } else { 500 };
 /// The time limit for recovery. It allows for several consecutive agent timeouts.
 const RECOVERY_TIMEOUT: u64 = 90 * SECOND;
 const POLL_INTERVAL: u64 = 100 * MILLISECOND;

@@ -18,7 +18,7 @@ use super::ledger::Ledger;
 use super::log::Log;
 use super::network::{Network, NetworkEvent};
 use super::operator::Operator;
-use super::profile::Profile;
+use super::profile::{Profile, Step};
 use super::replica::{Replica, ReplicaInput};
 use crate::clock::Clock;
 use crate::cluster::raft::Store;
@@ -64,6 +64,7 @@ pub(super) enum Scheduled {
     ExtraBurst,
     Operator,
     TimedFault,
+    Step(Step),
     Repair(Repair),
 }
 
@@ -180,6 +181,7 @@ impl Simulation {
             Scheduled::ExtraBurst => self.on_extra_burst(),
             Scheduled::Operator => self.run_operator(),
             Scheduled::TimedFault => self.arm_fault(),
+            Scheduled::Step(step) => self.run_step(step),
             Scheduled::Repair(repair) => self.repair(repair),
         }
     }

@@ -1,0 +1,63 @@
+//! Runs with a fixed sequence of faults, for situations that random faults reach too rarely. The seed varies the rest.
+
+use std::time::Duration;
+
+use super::profile::{EXTENT_BLOCKS, Fault, Features, Origin, Profile, Step};
+use super::runner::run;
+use crate::profile::{MILLISECOND, SECOND};
+use crate::rng::Rng;
+
+/// One line of a script: the time in ms, the fault, its hosts, its duration in ms, and the requests that follow it.
+pub(super) type Line = (u64, Fault, [usize; 2], u64, u64);
+
+/// A run with only these faults, on three copies with a minimum of 1. Host 0 is Primary, or else the diskless host 3. With
+/// two sites, host 2 is the remote copy. The seed stretches the script by up to a half.
+pub(super) fn scripted(seed: u64, features: Features, lines: &[Line]) -> Profile {
+    let fits = |it: &Profile| {
+        let local = it.set.copies().filter(|(_, host)| host.site == 0).count();
+        let is_simple = it.origin == Origin::Seeded && !it.has_majority;
+        is_simple && it.set.copies().count() == 3 && local == 3 - usize::from(features.sites)
+    };
+    let mut profile = (seed << 16..).map(|seed| Profile::draw(seed, features)).find(fits).expect("some profile fits");
+    let unit = Rng::new(seed).within(MILLISECOND, 3 * MILLISECOND / 2);
+    let step = |&(at, fault, hosts, duration, requests): &Line| Step {
+        at: at * unit,
+        fault,
+        hosts,
+        duration: duration * unit,
+        requests,
+    };
+    let script: Vec<Step> = lines.iter().map(step).collect();
+    profile.peer.congestion.fill_sectors = 0;
+    profile.peer.ping_timeout = Duration::from_secs(5);
+    Profile {
+        horizon: script.last().map_or(0, |step| step.at) + MILLISECOND,
+        script,
+        timed_faults: 0,
+        triggered_faults: 0,
+        has_delays: false,
+        has_handlers: false,
+        blocks: (EXTENT_BLOCKS + 2..EXTENT_BLOCKS + 30).collect(),
+        disk_latency: vec![MILLISECOND; profile.hosts],
+        link_latency: MILLISECOND / 2,
+        gap: SECOND,
+        burst_max: 6,
+        ..profile
+    }
+}
+
+pub(super) const DISKLESS: Features = Features { changes: false, sites: false, diskless: true };
+
+/// Host 0 becomes Primary while its last `Status` from host 1 shows a generation older than the record allows.
+#[test]
+fn status_from_before_a_failover_causes_no_full_resync() {
+    let lines = [
+        (0, Fault::CutLink, [0, 1], 2500, 0),
+        (1, Fault::BreakLink, [3, 2], 2000, 2),
+        (1300, Fault::Move, [0, 3], 0, 0),
+    ];
+    for seed in 1..=10 {
+        let failure = run(scripted(seed, DISKLESS, &lines), false).failure;
+        assert!(failure.is_none(), "seed {seed}: {failure:?}");
+    }
+}
