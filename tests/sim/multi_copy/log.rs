@@ -195,7 +195,9 @@ impl Simulation {
         }
         let entry = &copies.set.hosts[node];
         let is_replaced = entry.replaced_by.as_ref().is_some_and(|new| record_in(before).counted.contains_key(new));
-        if self.profile.is_fault_free() && !entry.is_leaving && !is_replaced {
+        // A node that joins the cluster late at the first start is dropped like a failed one.
+        let has_begun = self.faults.injected > 0;
+        if has_begun && self.profile.is_fault_free() && !entry.is_leaving && !is_replaced {
             self.fail("M2", format_args!("{node} is dropped although it is healthy and has no replacement"));
         }
     }

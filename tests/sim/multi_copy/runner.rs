@@ -33,8 +33,9 @@ fn run_phases(sim: &mut Simulation) {
     sim.after(0, Scheduled::Operator);
     sim.after(0, Scheduled::Burst);
     // In some runs the faults meet the first start.
-    let waits = sim.profile.origin == Origin::Pair || sim.profile.latency_limit.is_some() || sim.rng.chance(900);
-    if waits {
+    let profile = &sim.profile;
+    let must_wait = profile.origin == Origin::Pair || profile.latency_limit.is_some() || profile.is_fault_free();
+    if must_wait || sim.rng.chance(900) {
         run_until_serving(sim);
     }
     if sim.profile.origin == Origin::Pair {
