@@ -112,7 +112,9 @@ impl Simulation {
         self.continue_changes();
         self.submit_settings();
         for host in 0..self.hosts.len() {
-            if self.running(host).is_some_and(|replica| replica.is_up()) && self.rng.chance(700) {
+            // A Primary that learns of a new copy too late has it dropped, so such a delay counts as a fault.
+            let is_up = self.running(host).is_some_and(|replica| replica.is_up());
+            if is_up && (self.rng.chance(700) || self.profile.is_fault_free()) {
                 self.attach_disks(host);
                 self.adjust_peers(host);
             }
