@@ -90,6 +90,9 @@ fn execute(arguments: &Arguments) -> anyhow::Result<u8> {
             {
                 return Ok(exit);
             }
+            if let Some(request) = super::storage::group_request(&group.words()) {
+                return Ok(administer::run_admin_command(arguments, request)?.unwrap_or(EXIT_EXECUTION));
+            }
             if let Group::Timeline(_) = group {
                 return timeline::timeline(&arguments.common, &group.words());
             }

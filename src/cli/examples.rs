@@ -16,7 +16,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("shimai secondary data", "Stop serving the resource, so that the peer can be promoted"),
     ("shimai down data", "Stop the resource on this node"),
     ("shimai demo", "Kill one of two nodes under load, and check that no write is lost"),
-    ("shimai demo --cluster", "Run a failure drill on a cluster of two nodes and an arbiter"),
+    ("shimai demo --cluster", "Run a failure drill on a cluster of three nodes with a copy each"),
     (
         "shimai import --output imported /etc/drbd.d/data.res cib.xml",
         "Convert a DRBD and Pacemaker setup into the directory `imported`",
@@ -52,6 +52,12 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("shimai volume grow data --size 20G", "Grow a volume and its file system"),
     ("shimai volume clone data@before-upgrade trial", "Make a writable copy of a snapshot"),
     ("shimai volume replace-disk data bravo", "Replace the failed disk of the node bravo"),
+    ("shimai volume create data --size 10G --copies 3", "Create a volume that stays redundant when a node fails"),
+    ("shimai volume add-copy data charlie", "Add a copy on the node charlie"),
+    ("shimai volume add-copy data far --async", "Add an asynchronous copy at another site"),
+    ("shimai volume replace-copy data bravo delta", "Move the copy of the node bravo to the node delta"),
+    ("shimai volume remove-copy data charlie", "Remove the copy of the node charlie"),
+    ("shimai volume move-site data far", "Serve the volume from the site of the node far"),
     ("shimai snapshot create data before-upgrade", "Take a snapshot"),
     (
         "shimai snapshot rollback data before-upgrade --yes",

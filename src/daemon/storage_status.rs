@@ -89,6 +89,7 @@ pub(super) async fn explain(node: &Node, name: Option<&str>) -> Vec<Warning> {
     let copies = name.and_then(|name| catalog.volumes.get(name)).into_iter().flat_map(|volume| &volume.copies);
     let used: Vec<_> = copies.filter_map(|(host, copy)| Some((copy.disk.pool.as_ref()?, host))).collect();
     let mut view = from_log(&manager);
+    found.extend(view.volumes.iter().filter(|volume| is_selected(&volume.name)).flat_map(storage_text::explain_hosts));
     view.pools.retain(|pool| is_selected(&pool.name) || used.contains(&(&pool.name, &pool.node)));
     view.pools.retain(|pool| catalog::is_online(&state, &pool.node));
     view.pools = measure_pools(&manager, view.pools, STATUS_TIMEOUT).await;

@@ -1,7 +1,7 @@
 //! The text about pools and catalog volumes in `status` and `why`.
 
 use super::Warning;
-use super::storage_view::{PoolView, StorageView, VolumeView};
+use super::storage_view::{CopyView, PoolView, StorageView, VolumeView};
 use crate::cluster::catalog::{
     Catalog, MountState, Operation, OperationKind, SnapshotState, Stage, Volume, format_size, job_name,
 };
@@ -9,7 +9,8 @@ use crate::cluster::catalog::{
 /// The sections `Volumes` and `Pools` of `status`. A section without lines is left out.
 pub(crate) fn status_sections(view: &StorageView, catalog: &Catalog) -> Vec<String> {
     let volumes = view.volumes.iter().flat_map(|volume| {
-        let notes = if view.is_stale { Vec::new() } else { explain(catalog, &volume.name) };
+        let notes = [explain(catalog, &volume.name), explain_hosts(volume)].concat();
+        let notes = if view.is_stale { Vec::new() } else { notes };
         let notes = notes.into_iter().map(|note| format!("    * {}", note.fact));
         std::iter::once(volume_line(volume)).chain(notes)
     });
@@ -79,6 +80,35 @@ pub(crate) fn explain(catalog: &Catalog, name: &str) -> Vec<Warning> {
     found
 }
 
+/// Explains the changes of a volume's hosts that are in progress or due.
+pub(crate) fn explain_hosts(volume: &VolumeView) -> Vec<Warning> {
+    let (name, rebuild_after) = (&volume.name, volume.options.get("rebuild-after"));
+    let is_single_site = volume.copies.iter().all(|copy| !copy.is_asynchronous);
+    let explain = |host: &CopyView| {
+        let node = &host.node;
+        let (fact, rule) = match (&host.replaced_by, rebuild_after) {
+            _ if host.is_leaving => (
+                format!("{node} is being removed"),
+                "a host is removed when it is not the Primary, and the other copies reach the minimum",
+            ),
+            (Some(new), _) => (
+                format!("the copy on {node} is being replaced by one on {new}"),
+                "the old copy stays until the new one has all data",
+            ),
+            _ if host.is_filling => {
+                (format!("the copy on {node} has not finished its first resync"), "the Primary fills a new copy")
+            }
+            (None, Some(time)) if !host.is_online && !host.path.is_empty() && is_single_site => (
+                format!("the copy on {node} is replaced when that node has been offline for {time}"),
+                "a rebuild needs another node with room in the pool; the leader logs why it finds none",
+            ),
+            _ => return None,
+        };
+        Some(note(name, fact, rule, format!("shimai volume show {name}")))
+    };
+    volume.copies.iter().chain(&volume.diskless_hosts).filter_map(explain).collect()
+}
+
 /// Explains why the last operation or snapshot of a volume had no effect, if so.
 pub(crate) fn last_undone(catalog: &Catalog, name: &str) -> Option<Warning> {
     let volume = catalog.volumes.get(name)?;
@@ -122,7 +152,7 @@ fn remaining_step(name: &str, volume: &Volume) -> Option<Warning> {
         _ if volume.operation.is_some() => return None,
         _ if volume.needs_resize => (
             "the disks have grown, but the volume has not",
-            "the Primary resizes the volume when both nodes are connected",
+            "the Primary resizes the volume when all copies are connected",
         ),
         Some(MountState::Unformatted) => {
             ("the file system has not been created yet", "the Primary creates the file system before the first mount")

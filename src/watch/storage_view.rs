@@ -6,9 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::catalog::{
     self, JobKind, MountState, OperationKind, PoolKind, PoolUsage, Schedule, Snapshot, SnapshotState, Volume,
+    VolumeCopy,
 };
 use crate::cluster::report::health::{self, HealthWarning};
 use crate::cluster::state::ClusterState;
+use crate::control::copies::CopyStatus;
 
 /// The catalog, with the status of each volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,13 +46,18 @@ pub(crate) struct VolumeView {
     /// The size in bytes.
     pub(crate) size: u64,
     pub(crate) pool: String,
-    /// `creating`, `growing`, `rolling-back`, `replacing`, `deleting`, `stopped`, `formatting`, `degraded` or `ready`.
-    /// It is `unknown` on a node without quorum.
+    /// `creating`, `growing`, `rolling-back`, `replacing`, `adding-copy`, `removing-copy`, `converting`, `deleting`,
+    /// `stopped`, `formatting`, `degraded` or `ready`. It is `unknown` on a node without quorum.
     pub(crate) state: String,
     pub(crate) primary: Option<String>,
     /// The NBD URI on the Primary.
     pub(crate) uri: Option<String>,
     pub(crate) copies: Vec<CopyView>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) diskless_hosts: Vec<CopyView>,
+    /// How many copies of the serving site must have a write. `None` for a two-copy volume.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) minimum: Option<usize>,
     /// The mount point.
     pub(crate) mount: Option<String>,
     pub(crate) vip: Option<String>,
@@ -72,6 +79,22 @@ pub(crate) struct CopyView {
     pub(crate) is_online: bool,
     /// Whether the copy has every acknowledged write.
     pub(crate) is_in_sync: bool,
+    /// The site of a host of a multi-copy volume.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) site: Option<u8>,
+    /// Whether the host is outside the serving site.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_asynchronous: bool,
+    /// Whether the copy has not finished its first resync.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_filling: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_leaving: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) replaced_by: Option<String>,
+    /// The age of the oldest write that an asynchronous copy lacks, if the Primary knows it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lag_ms: Option<u64>,
 }
 
 /// One snapshot of a volume.
@@ -155,17 +178,49 @@ impl PoolView {
     }
 }
 
-impl VolumeView {
-    fn of(state: &ClusterState, name: &str, volume: &Volume) -> Self {
-        let copies = volume.copies.iter().map(|(node, copy)| CopyView {
-            node: node.clone(),
+impl CopyView {
+    fn of(state: &ClusterState, name: &str, node: &str, copy: &VolumeCopy) -> Self {
+        let host = catalog::copy_set(state, name).and_then(|set| set.hosts.get(node));
+        let is_in_sync = catalog::is_in_sync(state, name, node);
+        Self {
+            node: node.to_owned(),
             path: copy.disk.path.clone(),
             is_online: catalog::is_online(state, node),
-            is_in_sync: catalog::is_in_sync(state, name, node),
-        });
-        let copies: Vec<CopyView> = copies.collect();
+            is_in_sync,
+            site: host.map(|host| host.site),
+            is_asynchronous: catalog::is_asynchronous(state, name, node),
+            is_filling: host.is_some_and(|host| !host.is_diskless) && !catalog::is_filled(state, name, node),
+            is_leaving: catalog::is_leaving(state, name, node),
+            replaced_by: host.and_then(|host| host.replaced_by.clone()),
+            lag_ms: None,
+        }
+    }
+
+    /// Whether the copy is as current as its site can be, as far as the log shows.
+    fn is_healthy(&self) -> bool {
+        self.is_online && if self.is_asynchronous { !self.is_filling } else { self.is_in_sync }
+    }
+}
+
+impl VolumeView {
+    /// Adds what only the Primary knows about the asynchronous copies.
+    pub(crate) fn add_status(&mut self, status: &CopyStatus) {
+        for copy in self.copies.iter_mut().filter(|copy| copy.is_asynchronous) {
+            let Some(detail) = status.copies.iter().find(|detail| detail.node == copy.node) else { continue };
+            copy.lag_ms = detail.lag_ms;
+            if detail.is_synchronized == Some(false) && self.state == "ready" {
+                self.state = "degraded".into();
+            }
+        }
+    }
+
+    fn of(state: &ClusterState, name: &str, volume: &Volume) -> Self {
+        let host = |(node, copy): (&String, &VolumeCopy)| CopyView::of(state, name, node, copy);
+        let copies: Vec<CopyView> = volume.copies.iter().map(host).collect();
+        let diskless_hosts: Vec<CopyView> = volume.diskless_hosts.iter().map(host).collect();
         let primary = catalog::holder(state, name).filter(|node| catalog::is_online(state, node));
-        let is_redundant = copies.iter().all(|copy| copy.is_online && copy.is_in_sync);
+        let rebuild_after =
+            volume.rebuild_after_seconds.map(|seconds| ("rebuild-after".to_owned(), catalog::format_interval(seconds)));
         let masked = |(key, value): (&String, &String)| {
             (key.clone(), if key.ends_with("secret") { "****".to_owned() } else { value.clone() })
         };
@@ -175,13 +230,15 @@ impl VolumeView {
             name: name.to_owned(),
             size: volume.size,
             pool: volume.pool.clone(),
-            state: state_name(volume, primary.is_some(), is_redundant).to_owned(),
+            state: state_name(volume, primary.is_some(), &copies, &diskless_hosts).to_owned(),
             primary: primary.map(str::to_owned),
             uri: None,
             copies,
+            diskless_hosts,
+            minimum: catalog::copy_set(state, name).map(|set| set.minimum(set.site)),
             mount: volume.mount.as_ref().map(|mount| mount.directory.clone()),
             vip: volume.vip.clone(),
-            options: volume.options.iter().map(masked).collect(),
+            options: volume.options.iter().map(masked).chain(rebuild_after).collect(),
             snapshots: snapshots.into_iter().map(|(own, snapshot)| SnapshotView::of(name, own, snapshot)).collect(),
             schedules: volume.schedules.iter().map(|(job, schedule)| ScheduleView::of(name, *job, schedule)).collect(),
             problem: volume.failure.as_ref().map(|failure| failure.reason.clone()),
@@ -189,18 +246,30 @@ impl VolumeView {
     }
 }
 
-fn state_name(volume: &Volume, has_primary: bool, is_redundant: bool) -> &'static str {
+fn state_name(volume: &Volume, has_primary: bool, copies: &[CopyView], diskless_hosts: &[CopyView]) -> &'static str {
     let mount = volume.mount.as_ref().map(|mount| mount.state);
     match volume.operation.as_ref().map(|operation| &operation.kind) {
         Some(OperationKind::Create) => "creating",
         Some(OperationKind::Grow) => "growing",
         Some(OperationKind::Rollback { .. }) => "rolling-back",
         Some(OperationKind::Delete { .. }) => "deleting",
+        Some(OperationKind::AddCopy) => "adding-copy",
+        Some(OperationKind::RemoveCopy) => "removing-copy",
+        Some(OperationKind::Convert) => "converting",
         Some(_) => "replacing",
         None if !has_primary => "stopped",
         None if mount == Some(MountState::Unformatted) => "formatting",
         None if volume.needs_resize || mount == Some(MountState::NeedsGrow) => "growing",
-        None if is_redundant => "ready",
+        None if !copies
+            .iter()
+            .all(|copy| copy.is_healthy() || copy.is_filling && copy.is_online || copy.is_leaving) =>
+        {
+            "degraded"
+        }
+        None if copies.iter().any(|copy| copy.replaced_by.is_some()) => "replacing",
+        None if copies.iter().chain(diskless_hosts).any(|host| host.is_leaving) => "removing-copy",
+        None if copies.iter().all(CopyView::is_healthy) => "ready",
+        None if copies.iter().filter(|copy| copy.is_healthy()).count() >= 2 => "adding-copy",
         None => "degraded",
     }
 }

@@ -1,8 +1,10 @@
 //! The command lines of `pool`, `volume`, `snapshot` and `schedule`.
 
+use std::net::{IpAddr, SocketAddr};
+
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, ValueHint};
 
-use crate::cluster::catalog::parse_size;
+use crate::cluster::catalog::{parse_interval, parse_size};
 
 /// Commands on the storage that the cluster's log defines.
 #[derive(Clone, Debug, Subcommand)]
@@ -35,7 +37,10 @@ pub struct NewVolumeArguments {
     /// The pool for the disks
     #[arg(long)]
     pub(super) pool: Option<String>,
-    /// The two nodes for the copies; by default those with the most free space
+    /// The number of copies, from 2 to 5; by default 2, or one on each of --nodes
+    #[arg(long, value_name = "N")]
+    pub(super) copies: Option<usize>,
+    /// The nodes for the copies; by default those with the most free space
     #[arg(long, value_delimiter = ',', value_name = "A,B")]
     pub(super) nodes: Vec<String>,
     /// Keep a file system on the volume mounted at this directory on the Primary
@@ -47,6 +52,17 @@ pub struct NewVolumeArguments {
     /// A virtual IP that follows the Primary
     #[arg(long, value_name = "ADDRESS")]
     pub(super) vip: Option<String>,
+}
+
+/// The options that `volume add-copy` and `volume replace-copy` share.
+#[derive(Clone, Debug, Args)]
+pub struct NewCopyArguments {
+    /// The pool for the new disk; by default that of the replaced copy, or of the volume
+    #[arg(long)]
+    pub(super) pool: Option<String>,
+    /// The replication address of the new host; by default the member's address with the volume's port
+    #[arg(long, value_name = "IP[:PORT]", value_parser = parse_address)]
+    pub(super) address: Option<SocketAddr>,
 }
 
 /// The subcommands of `volume`.
@@ -122,7 +138,7 @@ pub enum VolumeArguments {
         #[arg(long)]
         pool: Option<String>,
     },
-    /// Give a node a new disk for a volume, and fill it from the other copy
+    /// Give a node a new disk for a volume, and fill it from another copy
     ReplaceDisk {
         /// Name of the volume
         name: String,
@@ -131,6 +147,67 @@ pub enum VolumeArguments {
         /// The pool for the new disk; by default that of the old one
         #[arg(long)]
         pool: Option<String>,
+    },
+    /// Add a copy or a diskless host to a volume that is in use
+    AddCopy {
+        /// Name of the volume
+        name: String,
+        /// The node that gets the new disk
+        node: String,
+        /// Begin a new site with a copy that no write waits for
+        #[arg(long = "async", conflicts_with_all = ["diskless", "site_of"])]
+        is_asynchronous: bool,
+        /// Give the node no disk; it serves the volume from the copies of its site
+        #[arg(long, conflicts_with = "pool")]
+        diskless: bool,
+        /// Join the site of this host; by default the serving site
+        #[arg(long, value_name = "NODE")]
+        site_of: Option<String>,
+        #[command(flatten)]
+        new: NewCopyArguments,
+    },
+    /// Remove a copy with its disk, or a diskless host
+    RemoveCopy {
+        /// Name of the volume
+        name: String,
+        /// The host to remove
+        node: String,
+    },
+    /// Move a copy to another node: fill a new copy, and only then remove the old one
+    ReplaceCopy {
+        /// Name of the volume
+        name: String,
+        /// The node that has the copy
+        old: String,
+        /// The node that gets the new disk
+        #[arg(value_name = "NEW")]
+        node: String,
+        #[command(flatten)]
+        new: NewCopyArguments,
+    },
+    /// Serve a volume from the site of an asynchronous copy, without losing a write
+    MoveSite {
+        /// Name of the volume
+        name: String,
+        /// A host of the site that is to serve
+        node: String,
+    },
+    /// Return a volume with two copies to DRBD's two-copy protocol; this restarts its services
+    Convert {
+        /// Name of the volume
+        name: String,
+        /// Convert to the two-copy rules
+        #[arg(long, required = true)]
+        two_copy: bool,
+    },
+    /// The resync handlers of a multi-copy volume
+    #[command(hide = true)]
+    ResyncSnapshot {
+        /// Whether the resync begins or has ended
+        #[arg(value_parser = ["begin", "end"])]
+        event: String,
+        /// Name of the volume
+        name: String,
     },
 }
 
@@ -245,6 +322,15 @@ fn parse_option(text: &str) -> Result<(String, String), &'static str> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
+/// Without a port, the result has port 0.
+fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
+    let address = text.parse().or_else(|_| text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, 0)));
+    address
+        .ok()
+        .filter(|it| !it.ip().is_unspecified())
+        .ok_or("expected an IP address of the node, with or without a port")
+}
+
 fn parse_snapshot(text: &str) -> Result<(String, String), &'static str> {
     split_names(text, '@').ok_or("expected VOLUME@SNAPSHOT, such as data@before-upgrade")
 }
@@ -259,41 +345,9 @@ fn split_names(text: &str, separator: char) -> Option<(String, String)> {
     is_valid.then(|| (first.to_owned(), second.to_owned()))
 }
 
-/// The units of an interval with their lengths in seconds, longest first.
-const INTERVAL_UNITS: [(&str, u64); 5] = [("w", 7 * 86_400), ("d", 86_400), ("h", 3600), ("m", 60), ("s", 1)];
-
-fn parse_interval(text: &str) -> Result<u64, &'static str> {
-    let with_unit = |(unit, seconds): &(&str, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(*seconds);
-    INTERVAL_UNITS.iter().find_map(with_unit).ok_or("expected a number with the unit s, m, h, d or w, such as 1h")
-}
-
-/// Formats an interval in the longest unit that divides it.
-pub(super) fn format_interval(seconds: u64) -> String {
-    let (unit, length) =
-        INTERVAL_UNITS.into_iter().find(|(_, length)| seconds.is_multiple_of(*length)).unwrap_or(("s", 1));
-    format!("{}{unit}", seconds / length)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn interval_needs_a_unit_and_must_not_overflow() {
-        assert_eq!(["90s", "15m", "1h", "7d"].map(parse_interval), [90, 900, 3600, 604_800].map(Ok));
-        for text in ["", "5", "h", "-1h", "1.5h", "1y", "18446744073709551615w"] {
-            assert!(parse_interval(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn formatted_interval_parses_to_the_same_value() {
-        let mut random = fastrand::Rng::with_seed(1);
-        for _ in 0..1000 {
-            let seconds = random.u64(1..1000) * INTERVAL_UNITS[random.usize(..INTERVAL_UNITS.len())].1;
-            assert_eq!(parse_interval(&format_interval(seconds)), Ok(seconds));
-        }
-    }
 
     #[test]
     fn snapshot_and_thin_pool_need_exactly_two_names() {

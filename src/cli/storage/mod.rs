@@ -11,15 +11,16 @@ use serde::Serialize;
 
 pub(super) use self::arguments::StorageArguments;
 use self::arguments::{
-    Format, Job, NewVolumeArguments, PoolArguments, ScheduleArguments, SnapshotArguments, SnapshotName, VolumeArguments,
+    Format, Job, NewCopyArguments, NewVolumeArguments, PoolArguments, ScheduleArguments, SnapshotArguments,
+    SnapshotName, VolumeArguments,
 };
 use super::administer::{print_failure, run_admin_command};
 use super::arguments::{Arguments, Common};
 use super::client::{ClientError, manager_request, send_request};
 use super::confirmation::require_confirmation;
 use crate::cluster::catalog::{
-    JobKind, NewVolume, PoolCommand, PoolKind, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand,
-    VolumeCommand,
+    JobKind, NewCopy, NewVolume, PoolCommand, PoolKind, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand,
+    StorageCommand, VolumeCommand,
 };
 use crate::control::{Request, Response};
 use crate::watch::storage_view::{StorageView, VolumeView};
@@ -43,6 +44,13 @@ pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> anyh
     Ok(run_admin_command(arguments, request(&change))?.unwrap_or(EXIT_USAGE))
 }
 
+/// The request for a command of the cluster manager's groups that works on the catalog: `node evacuate NODE`.
+pub(super) fn group_request(words: &[String]) -> Option<Request> {
+    let [group, command, node] = words else { return None };
+    let is_evacuate = group == "node" && command == "evacuate" && !node.starts_with('-');
+    is_evacuate.then(|| request(&StorageCommand::Volume(VolumeCommand::Evacuate { node: node.clone() })))
+}
+
 /// Whether a request takes as long as there is data to copy, and so has no default timeout.
 pub(super) fn is_long_running(request: &Request) -> bool {
     request.options.words.first().is_some_and(|word| word == STORAGE_COMMAND)
@@ -55,6 +63,9 @@ pub(super) fn request(command: &StorageCommand) -> Request {
 /// The change that a command line asks for. `None` if it only lists.
 fn change(command: StorageArguments) -> Option<StorageCommand> {
     Some(match command {
+        StorageArguments::Volume(VolumeArguments::ResyncSnapshot { event, name }) => {
+            StorageCommand::ResyncSnapshot { volume: name, has_finished: event == "end" }
+        }
         StorageArguments::Volume(command) => StorageCommand::Volume(volume_change(command)?),
         StorageArguments::Snapshot(SnapshotArguments::Create(SnapshotName { volume, name })) => {
             StorageCommand::Snapshot(SnapshotCommand::Create { volume, name })
@@ -98,14 +109,36 @@ fn volume_change(command: VolumeArguments) -> Option<VolumeCommand> {
         VolumeArguments::Delete { name, keep_disks, .. } => VolumeCommand::Delete { name, keeps_disks: keep_disks },
         VolumeArguments::Adopt { name, pool } => VolumeCommand::Adopt { name, pool },
         VolumeArguments::ReplaceDisk { name, node, pool } => VolumeCommand::ReplaceDisk { name, node, pool },
-        VolumeArguments::List(_) | VolumeArguments::Show { .. } => return None,
+        VolumeArguments::AddCopy { name, node, is_asynchronous, diskless, site_of, new } => {
+            let mut copy = new_copy(node, new);
+            (copy.is_asynchronous, copy.is_diskless, copy.site_of) = (is_asynchronous, diskless, site_of);
+            VolumeCommand::AddCopy { name, copy }
+        }
+        VolumeArguments::ReplaceCopy { name, old, node, new } => {
+            let mut copy = new_copy(node, new);
+            copy.replaces = Some(old);
+            VolumeCommand::AddCopy { name, copy }
+        }
+        VolumeArguments::RemoveCopy { name, node } => VolumeCommand::RemoveCopy { name, node },
+        VolumeArguments::MoveSite { name, node } => VolumeCommand::MoveSite { name, node },
+        VolumeArguments::Convert { name, .. } => VolumeCommand::Convert { name },
+        VolumeArguments::List(_) | VolumeArguments::Show { .. } | VolumeArguments::ResyncSnapshot { .. } => {
+            return None;
+        }
     })
+}
+
+fn new_copy(node: String, new: NewCopyArguments) -> NewCopy {
+    let mut copy = NewCopy::default();
+    (copy.node, copy.pool, copy.address) = (node, new.pool, new.address);
+    copy
 }
 
 fn new_volume(name: String, new: NewVolumeArguments, options: Vec<(String, String)>) -> NewVolume {
     let mut volume = NewVolume::default();
     NewVolumeArguments {
         pool: volume.pool,
+        copies: volume.copies,
         nodes: volume.nodes,
         mount: volume.mount,
         fs: volume.fs,

@@ -2,8 +2,7 @@
 
 use unicode_width::UnicodeWidthStr;
 
-use super::arguments::format_interval;
-use crate::cluster::catalog::{PoolKind, format_size, job_name};
+use crate::cluster::catalog::{PoolKind, format_interval, format_size, job_name};
 use crate::io::date::date;
 use crate::model::text::printable;
 use crate::watch::storage_view::{CopyView, PoolView, ScheduleView, SnapshotView, VolumeView};
@@ -55,18 +54,48 @@ pub(super) fn volume(volume: &VolumeView) -> String {
     let mut rows =
         vec![("size", format_size(volume.size)), ("pool", volume.pool.clone()), ("state", volume.state.clone())];
     rows.extend(optional.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))));
+    rows.extend(volume.minimum.map(|minimum| ("minimum", minimum.to_string())));
     rows.extend(volume.options.iter().map(|(name, value)| (name.as_str(), value.clone())));
-    let copy = |copy: &CopyView| {
-        let yes_no = |value| if value { "yes" } else { "no" }.to_owned();
-        [copy.node.clone(), yes_no(copy.is_online), yes_no(copy.is_in_sync), copy.path.clone()]
-    };
     let mut sections = vec![
         table(["volume", &volume.name], rows.into_iter().map(|(name, value)| [name.to_owned(), value])),
-        table(["NODE", "ONLINE", "IN-SYNC", "DISK"], volume.copies.iter().map(copy)),
+        hosts(volume),
     ];
     sections.extend((!volume.snapshots.is_empty()).then(|| snapshots(&volume.snapshots)));
     sections.extend((!volume.schedules.is_empty()).then(|| schedules(&volume.schedules)));
     sections.join("\n\n")
+}
+
+fn hosts(volume: &VolumeView) -> String {
+    let yes_no = |value| if value { "yes" } else { "no" }.to_owned();
+    if volume.minimum.is_none() {
+        let row =
+            |copy: &CopyView| [copy.node.clone(), yes_no(copy.is_online), yes_no(copy.is_in_sync), copy.path.clone()];
+        return table(["NODE", "ONLINE", "IN-SYNC", "DISK"], volume.copies.iter().map(row));
+    }
+    let row = |host: &CopyView| {
+        let kind = match host {
+            _ if host.path.is_empty() => "diskless",
+            CopyView { is_asynchronous: true, .. } => "async",
+            _ => "sync",
+        };
+        let change = match &host.replaced_by {
+            _ if host.is_leaving => Some("leaving".to_owned()),
+            Some(new) => Some(format!("replaced-by:{new}")),
+            None => host.is_filling.then(|| "filling".to_owned()),
+        };
+        [
+            host.node.clone(),
+            or_none(&host.site),
+            kind.to_owned(),
+            yes_no(host.is_online),
+            yes_no(host.is_in_sync),
+            or_none(&host.lag_ms.map(|lag| format!("{}.{}s", lag / 1000, lag % 1000 / 100))),
+            or_none(&change),
+            or_none(&Some(&host.path).filter(|path| !path.is_empty())),
+        ]
+    };
+    let header = ["NODE", "SITE", "KIND", "ONLINE", "IN-SYNC", "LAG", "CHANGE", "DISK"];
+    table(header, volume.copies.iter().chain(&volume.diskless_hosts).map(row))
 }
 
 pub(super) fn snapshots(snapshots: &[SnapshotView]) -> String {

@@ -50,7 +50,9 @@ pub(in crate::daemon) async fn create(
     let manager = cluster::manager(node).await?;
     let mut lines = vec![format!("created the snapshot {volume}@{name}")];
     for host in state.catalog().volume(volume)?.copies.keys() {
-        if !snapshot.parts.contains_key(host) {
+        if !snapshot.parts.contains_key(host) && catalog::is_asynchronous(&state, volume, host) {
+            lines.push(format!("{host} does not have the snapshot, because its copy is asynchronous"));
+        } else if !snapshot.parts.contains_key(host) {
             lines.push(format!(
                 "{host} does not have the snapshot: it was offline or not in sync, or see `shimai timeline`"
             ));

@@ -174,7 +174,8 @@ impl Coordinator {
     ) -> Result<BTreeMap<String, String>, String> {
         let deadline = Instant::now() + CONFIRM_TIMEOUT;
         let mut before = status(running).await?;
-        while before.peers.iter().any(has_unconfirmed_writes) && Instant::now() < deadline {
+        let is_awaited = |peer: &PeerStatus| parts.contains_key(&peer.name) && has_unconfirmed_writes(peer);
+        while before.peers.iter().any(is_awaited) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             before = status(running).await?;
         }

@@ -14,6 +14,7 @@ mod coordinator;
 mod exports;
 mod freeze;
 mod part;
+mod resync;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -32,6 +33,7 @@ use crate::manager::consensus::MemberCall;
 
 pub(super) use self::commands::{create, delete, perform};
 pub(super) use self::freeze::thaw_leftovers;
+pub(super) use self::resync::{perform_resync_handler, resync_problem};
 
 const TOPIC: &str = "snapshot";
 
@@ -48,6 +50,8 @@ const MANAGER_STOPPED: &str = "the manager has stopped";
 pub(super) struct Snapshots {
     /// The parts that a task is building here.
     parts: Mutex<BTreeMap<DiskId, part::PartEntry>>,
+    /// Why the snapshot before a resync has failed, by volume.
+    resync_problems: Mutex<BTreeMap<String, String>>,
     /// Held while a list of exports is read from the state and sent to a resource.
     export_turn: Mutex<()>,
     /// Notified when a resource has started, and so exports no snapshot yet.

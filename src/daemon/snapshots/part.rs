@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
 
 use super::{blocking, caught_up, commit, engine_reply, lock, wait_for_state};
-use crate::cluster::catalog::{self, Disk, DiskId, Snapshot, SnapshotState};
+use crate::cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot, SnapshotState};
 use crate::cluster::state::ClusterState;
 use crate::daemon::crash_point::crash_point;
 use crate::daemon::member_calls::reply;
@@ -30,7 +30,7 @@ use crate::model::state::DiskState;
 /// A copy's disk is a multiple of this, which suits every block size.
 const DISK_UNIT_BYTES: u64 = 1 << 20;
 
-const CANCELLED: &str = "the snapshot was cancelled";
+pub(super) const CANCELLED: &str = "the snapshot was cancelled";
 
 /// How other requests reach the task of a part.
 #[derive(Debug)]
@@ -79,10 +79,10 @@ pub(super) async fn build(node: Arc<Node>, volume: String, disk: DiskId, version
 }
 
 /// Keeps a part in the table of busy ones.
-struct BusyMark(Arc<Node>, DiskId);
+pub(super) struct BusyMark(Arc<Node>, DiskId);
 
 impl BusyMark {
-    fn set(node: &Arc<Node>, disk: DiskId) -> Option<(Self, oneshot::Receiver<MemberCall>, Arc<AtomicU64>)> {
+    pub(super) fn set(node: &Arc<Node>, disk: DiskId) -> Option<(Self, oneshot::Receiver<MemberCall>, Arc<AtomicU64>)> {
         let mut parts = lock(&node.snapshots.parts);
         if parts.contains_key(&disk) {
             return None;
@@ -167,21 +167,12 @@ impl PartTask {
 
     /// Returns the path of the finished disk.
     async fn create_disk(&self, calls: &mut Calls, copied: Arc<AtomicU64>) -> Result<String, String> {
-        let (pool, name) = (self.pool.clone(), self.disk.pool.clone().unwrap_or_default());
+        let pool = self.pool.clone();
         let usage = blocking(move || pool.usage()).await?;
         if !usage.has_fast_snapshots || self.origin.pool != self.disk.pool {
             return self.copy(calls, copied, usage.reads_zeroes).await;
         }
-        // After a reflink, overwriting the volume takes as much new space as the volume has data.
-        let (path, is_thin) = (self.origin.path.clone(), usage.is_thin);
-        let needed = blocking(move || flush(Path::new(&path)).map(|data| if is_thin { 1 } else { data })).await?;
-        if usage.free < needed {
-            let (free, needed) = (catalog::format_size(usage.free), catalog::format_size(needed));
-            return Err(match is_thin {
-                true => format!("the thin pool {name} is too full for a snapshot"),
-                false => format!("pool {name} has {free} free, but {needed} are needed"),
-            });
-        }
+        check_room_for_fast_snapshot(&self.origin, &usage).await?;
         self.wait_for_capture(calls).await?;
         let (pool, origin, disk) = (self.pool.clone(), self.origin.clone(), self.disk.clone());
         blocking(move || pool.snapshot(&origin, &disk)).await
@@ -221,6 +212,22 @@ impl PartTask {
             () = self.cancelled() => request(SnapshotRequest::CancelCopy(self.disk.id.0)).and(Err(CANCELLED.into())),
         }
     }
+}
+
+/// Flushes a disk, and checks that its pool has room for a fast snapshot of it.
+pub(super) async fn check_room_for_fast_snapshot(origin: &Disk, usage: &PoolUsage) -> Result<(), String> {
+    let name = origin.pool.as_deref().unwrap_or_default();
+    // After a reflink, overwriting the volume takes as much new space as the volume has data.
+    let (path, is_thin) = (origin.path.clone(), usage.is_thin);
+    let needed = blocking(move || flush(Path::new(&path)).map(|data| if is_thin { 1 } else { data })).await?;
+    if usage.free < needed {
+        let (free, needed) = (catalog::format_size(usage.free), catalog::format_size(needed));
+        return Err(match is_thin {
+            true => format!("the thin pool {name} is too full for a snapshot"),
+            false => format!("pool {name} has {free} free, but {needed} are needed"),
+        });
+    }
+    Ok(())
 }
 
 /// The snapshot that has this unfinished part.

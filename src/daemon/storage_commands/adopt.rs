@@ -1,7 +1,7 @@
 //! `volume adopt`: takes a resource from `.res` files into the catalog, without touching its disks.
 //!
 //! A resource that the cluster runs already keeps running. Any other becomes a cluster resource in the same transaction, which also makes
-//! both copies the in-sync set.
+//! both copies the in-sync set. A multi-copy resource always runs in the cluster, and its grant record says which hosts it has.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::probe::CALL_TIMEOUT;
 use super::volume::node_list;
-use crate::cluster::catalog::{self, CatalogError, DEFAULT_POOL, Edit, GrantChange, Volume, VolumeCopy};
+use crate::cluster::catalog::{
+    self, CatalogError, DEFAULT_POOL, Edit, GrantChange, QUORUM_OPTIONS, Volume, VolumeCopy,
+};
 use crate::cluster::effective;
 use crate::cluster::state::{ClusterState, MemberKind};
 use crate::config::syntax::Options;
@@ -19,6 +21,7 @@ use crate::daemon::node::Node;
 use crate::daemon::volumes::definition;
 use crate::daemon::{generation_ids, member_calls};
 use crate::manager::Manager;
+use crate::model::copies::CopySet;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::SECTOR_BYTES;
 
@@ -32,10 +35,12 @@ pub(super) struct ExistingCopy {
     copy: VolumeCopy,
     /// The address at which this node expects its peer.
     peer_address: Option<SocketAddr>,
+    /// The addresses at which this node expects the peers of a multi-copy resource. Empty for a pair.
+    peer_addresses: BTreeMap<String, SocketAddr>,
     /// The options by `SECTION.NAME`, inherited ones included.
     options: BTreeMap<String, String>,
     size: u64,
-    /// The current UUID on the disk, without the Primary flag.
+    /// The current UUID on the disk of a pair, without the Primary flag.
     generation: u64,
     is_primary: bool,
     /// Whether the node is connected, and both disks are UpToDate.
@@ -54,21 +59,29 @@ pub(super) async fn adopt(
             CatalogError::usage(format!("the volume {name} exists already")).next(format!("volume show {name}"))
         );
     }
-    let mut hosts: BTreeMap<String, ExistingCopy> = BTreeMap::new();
+    let (set, mut hosts) = (catalog::copy_set(state, name), BTreeMap::<String, ExistingCopy>::new());
     for (node, _) in
         state.members.iter().filter(|(node, it)| it.kind == MemberKind::Node && catalog::is_online(state, node))
     {
         let reply: Result<Option<ExistingCopy>, String> =
             member_calls::ask(manager, node, TOPIC, &name, CALL_TIMEOUT).await;
+        let is_foreign = set.is_some_and(|set| !set.hosts.contains_key(node));
+        if is_foreign && !reply.as_ref().is_ok_and(|copy| copy.as_ref().is_some_and(|it| it.peer_addresses.is_empty()))
+        {
+            continue;
+        }
         let copy = reply.map_err(|why| CatalogError::new(format!("cannot adopt {name} on {node}: {why}")))?;
         hosts.extend(copy.map(|copy| (node.clone(), copy)));
     }
-    let mut volume = merged(name, &hosts)?;
+    let is_multi_copy = hosts.values().any(|host| !host.peer_addresses.is_empty());
+    let mut volume = if is_multi_copy { merged_multi_copy(name, set, &hosts)? } else { merged(name, &hosts)? };
+    // These had no effect on a pair.
+    volume.options.retain(|key, _| is_multi_copy || !catalog::is_multi_copy_option(key));
     volume.pool = pool.unwrap_or(DEFAULT_POOL).into();
     definition::check(name, &volume)?;
     let record = |edit: &mut Edit<'_>| {
         catalog::record_adoption(edit, name, volume.clone())?;
-        put_under_cluster_control(edit, name, &hosts)
+        if is_multi_copy { Ok(()) } else { put_under_cluster_control(edit, name, &hosts) }
     };
     manager.update_catalog(record).await?;
     Ok(vec![
@@ -97,14 +110,61 @@ fn merged(name: &str, hosts: &BTreeMap<String, ExistingCopy>) -> Result<Volume, 
         .or((!are_paired).then_some("address"))
         .or((one.size != other.size).then_some("size"))
     {
-        return Err(CatalogError::new(format!(
-            "cannot adopt {name}: its definitions on {nodes} differ in {what}; make the files equal first"
-        )));
+        return Err(definitions_differ(name, &nodes, what));
     }
     let mut volume = Volume::default();
     (volume.size, volume.options) = (one.size, one.options.clone());
     volume.port = one.copy.address.map_or(0, |address| address.port());
     volume.copies = hosts.iter().map(|(node, host)| (node.clone(), host.copy.clone())).collect();
+    Ok(volume)
+}
+
+fn definitions_differ(name: &str, nodes: &str, what: &str) -> CatalogError {
+    CatalogError::new(format!(
+        "cannot adopt {name}: its definitions on {nodes} differ in {what}; make the files equal first"
+    ))
+}
+
+/// The record of a multi-copy volume, if each host of its copy set describes the same resource.
+fn merged_multi_copy(
+    name: &str,
+    set: Option<&CopySet>,
+    hosts: &BTreeMap<String, ExistingCopy>,
+) -> Result<Volume, CatalogError> {
+    let no_primary =
+        || CatalogError::new(format!("cannot adopt {name}: it has never had a Primary")).next(format!("why {name}"));
+    let set = set.ok_or_else(no_primary)?;
+    if let Some(node) = set.hosts.keys().find(|node| !hosts.contains_key(*node)) {
+        let message = format!("cannot adopt {name}: its host {node} is offline, or does not define it");
+        return Err(CatalogError::new(message).next("node list"));
+    }
+    let serving = set.copies().find(|(_, host)| host.site == set.site).and_then(|(node, _)| hosts.get(node));
+    let serving = serving.ok_or_else(no_primary)?;
+    // The sites decide the protocols, and the quorum can differ between them.
+    let is_per_site = |key: &str| ["net.protocol", "net.on-congestion"].contains(&key) || QUORUM_OPTIONS.contains(&key);
+    let mut volume = Volume::default();
+    for ((node, host), recorded) in hosts.iter().filter_map(|it| Some((it, set.hosts.get(it.0)?))) {
+        let mut keys = host.options.keys().chain(serving.options.keys()).map(String::as_str);
+        let option = keys.find(|key| !is_per_site(key) && host.options.get(*key) != serving.options.get(*key));
+        let is_reached =
+            hosts.values().all(|it| it.peer_addresses.get(node).is_none_or(|at| Some(*at) == host.copy.address));
+        let checks = [
+            (is_reached, "address"),
+            (host.copy.node_id == recorded.node_id, "node-id"),
+            (host.copy.disk.path.is_empty() == recorded.is_diskless, "disk"),
+            (recorded.is_diskless || host.size == serving.size, "size"),
+        ];
+        if let Some(what) = option.or(checks.iter().find(|(holds, _)| !holds).map(|(_, what)| *what)) {
+            return Err(definitions_differ(name, &node_list(hosts.keys()), what));
+        }
+        let records = if recorded.is_diskless { &mut volume.diskless_hosts } else { &mut volume.copies };
+        records.insert(node.clone(), host.copy.clone());
+    }
+    (volume.is_multi_copy, volume.size, volume.options) = (true, serving.size, serving.options.clone());
+    volume.options.retain(|key, _| !is_per_site(key) || QUORUM_OPTIONS.contains(&key.as_str()));
+    // Without the option, a file means no quorum, and the catalog a majority.
+    volume.options.entry(QUORUM_OPTIONS[0].into()).or_insert_with(|| "off".into());
+    volume.port = serving.copy.address.map_or(0, |address| address.port());
     Ok(volume)
 }
 
@@ -119,7 +179,8 @@ fn put_under_cluster_control(
         return Err(CatalogError::new(format!("cannot adopt {name}: its peer runs kernel DRBD")));
     }
     let is_resource = catalog::volume_service(&configuration, name).is_some();
-    if is_resource && hosts.keys().any(|node| catalog::is_in_sync(edit.state, name, node)) {
+    let has_pair_record = catalog::copy_set(edit.state, name).is_none();
+    if is_resource && has_pair_record && hosts.keys().any(|node| catalog::is_in_sync(edit.state, name, node)) {
         return Ok(());
     }
     if let Some((node, _)) = hosts.iter().find(|(_, host)| host.is_primary) {
@@ -156,10 +217,12 @@ pub(super) async fn local_copy(node: &Node, name: &str) -> Result<Option<Existin
         Err(error) => return Err(error.to_string()),
     };
     let running = running.ok_or_else(|| format!("{name} is not up on this node"))?;
-    let ([volume], [peer]) = (&resource.volumes[..], &resource.peers[..]) else {
-        return Err("only a resource with one volume and one peer can be adopted".into());
+    let ([volume], [peer, ..]) = (&resource.volumes[..], &resource.peers[..]) else {
+        return Err("only a resource with one volume and a peer can be adopted".into());
     };
-    let path = volume.disk.clone().filter(|_| volume.number.0 == 0 && peer.more_paths.is_empty());
+    let has_one_path = resource.peers.iter().all(|it| it.more_paths.is_empty() && it.my_address == peer.my_address);
+    let path = volume.disk.clone().or_else(|| resource.is_multi_copy().then(String::new));
+    let path = path.filter(|_| volume.number.0 == 0 && has_one_path);
     let path = path.ok_or("only a resource with a local disk as volume 0 and one network path can be adopted")?;
     if let Some(what) = crate::daemon::adjust::needs_restart(
         &running.resource(),
@@ -168,8 +231,8 @@ pub(super) async fn local_copy(node: &Node, name: &str) -> Result<Option<Existin
         return Err(format!("the files differ from the running resource in {what}"));
     }
     let status = running.status().await.map_err(|error| error.to_string())?;
-    let local =
-        status.volumes.first().filter(|it| it.disk > DiskState::Negotiating).ok_or("the disk is not attached")?;
+    let local = status.volumes.first().filter(|it| it.disk > DiskState::Negotiating || path.is_empty());
+    let local = local.ok_or("the disk is not attached")?;
     let link = status.peers.first().and_then(|peer| peer.volumes.first());
     let socket = |address: &crate::config::Address| {
         address
@@ -180,12 +243,19 @@ pub(super) async fn local_copy(node: &Node, name: &str) -> Result<Option<Existin
     let mut copy = VolumeCopy::default();
     (copy.node_id, copy.minor, copy.address) = (status.node_id, volume.minor, Some(socket(&peer.my_address)?));
     (copy.disk.path, copy.disk.meta_disk) = (path, meta_disk(&volume.meta));
+    let peers = resource.peers.iter().filter(|_| resource.is_multi_copy());
+    let peer_addresses = peers.map(|it| Ok((it.name.clone(), socket(&it.address)?))).collect::<Result<_, String>>()?;
+    let generation = match resource.is_multi_copy() {
+        true => 0,
+        false => generation_ids::read(volume).await.map_err(|error| error.to_string())?.generations.current.masked(),
+    };
     Ok(Some(ExistingCopy {
         copy,
+        peer_addresses,
         peer_address: Some(socket(&peer.address)?),
         options: options(&config, &resource),
         size: local.size_sectors * SECTOR_BYTES,
-        generation: generation_ids::read(volume).await.map_err(|error| error.to_string())?.generations.current.0 & !1,
+        generation,
         is_primary: status.role == Role::Primary,
         is_in_sync: local.disk == DiskState::UpToDate
             && link
@@ -202,7 +272,7 @@ fn meta_disk(meta: &MetaDisk) -> Option<String> {
     }
 }
 
-/// The options that are written for a resource with one volume and one peer, from the most general scope to the most specific.
+/// The options that are written for a resource with one volume, from the most general scope to the most specific.
 fn options(config: &Config, resource: &Resource) -> BTreeMap<String, String> {
     let Some(written) = config.lookup(&resource.name) else { return BTreeMap::new() };
     let common = written.template.as_ref().map(|(_, template)| &**template).or(config.document().common.as_ref());

@@ -10,7 +10,9 @@
 //! Not here: the decisions (`cluster::catalog`), and the work on the nodes (`volumes`, `pools`, `snapshots`).
 
 mod adopt;
+mod copies;
 pub(super) mod probe;
+mod rebuild;
 pub(super) mod show;
 mod volume;
 mod wait;
@@ -42,6 +44,9 @@ pub(super) async fn perform(node: &Arc<Node>, json: &str, out: &Arc<ReplySink>) 
         StorageCommand::Volume(command) => volume::perform(node, command, out).await,
         StorageCommand::Snapshot(command) => snapshots::perform(node, command, out).await,
         StorageCommand::Schedule(command) => schedules::perform(node, command, out).await,
+        StorageCommand::ResyncSnapshot { volume, has_finished } => {
+            snapshots::perform_resync_handler(node, volume, has_finished).await
+        }
         StorageCommand::Show { with_usage } => {
             show::send(&cluster::manager(node).await?, with_usage, out).await;
             Ok(())
@@ -61,7 +66,16 @@ pub(super) fn check_departure(state: &ClusterState, node: &str, is_forced: bool)
             );
             return Err(CatalogError::new(message).next(format!("why {name}")));
         }
-        notes.push(format!("{name} has lost a copy; give it a new one with `shimai volume replace-disk {name} NODE`"));
+        notes.push(match volume.is_multi_copy {
+            true => format!(
+                "{name} has lost a copy; give it a new one with `shimai volume replace-copy {name} {node} NODE`"
+            ),
+            false => format!("{name} has lost a copy; give it a new one with `shimai volume replace-disk {name} NODE`"),
+        });
+    }
+    for (name, _) in state.catalog().volumes.iter().filter(|(_, volume)| volume.diskless_hosts.contains_key(node)) {
+        notes
+            .push(format!("{name} has lost a diskless host; remove it with `shimai volume remove-copy {name} {node}`"));
     }
     Ok(notes)
 }
@@ -88,8 +102,12 @@ pub(super) fn serve_call(node: &Arc<Node>, call: MemberCall) -> Option<MemberCal
 }
 
 /// While this member is the leader, commits or undoes the operations that a change of the cluster has made due, such as the loss of a
-/// node. Runs until the manager ends.
+/// node, and rebuilds lost copies. Runs until the manager ends.
 pub(super) async fn advance_operations(manager: Weak<Manager>) {
+    tokio::join!(commit_due_changes(&manager), rebuild::run(&manager));
+}
+
+async fn commit_due_changes(manager: &Weak<Manager>) {
     let Some(consensus) = manager.upgrade().map(|manager| manager.consensus().clone()) else { return };
     let (mut states, mut leadership) = (consensus.state(), consensus.leadership());
     drop(consensus);
@@ -99,13 +117,20 @@ pub(super) async fn advance_operations(manager: Weak<Manager>) {
         let catalog = state.catalog();
         let has_work = catalog.volumes.values().any(|volume| volume.operation.is_some())
             || catalog.tombstones.values().any(|tombstone| !state.members.contains_key(&tombstone.node));
-        if is_leader && has_work {
+        let has_copy_changes = is_leader && catalog::has_due_copy_changes(&state);
+        if is_leader && has_work || has_copy_changes {
             let Some(manager) = manager.upgrade() else { return };
             let advance = |edit: &mut Edit<'_>| {
                 catalog::advance(edit);
                 Ok(())
             };
-            if manager.update_catalog(advance).await.is_err() {
+            let advance_copies = |edit: &mut Edit<'_>| {
+                catalog::advance_copies(edit);
+                Ok(())
+            };
+            if manager.update_catalog(advance).await.is_err()
+                || has_copy_changes && manager.update_catalog(advance_copies).await.is_err()
+            {
                 drop(manager);
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;

@@ -1,7 +1,7 @@
 //! What a command asks the nodes about a volume: whether they can take it, whether it is in use, and how far they are.
 
 use std::fs;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::daemon::node::Node;
 use crate::daemon::{devices, member_calls, pools, volumes};
 use crate::manager::agents::{mount_users, mounted_at};
 use crate::manager::{Device, Manager};
-use crate::model::state::Role;
+use crate::model::state::{ConnectionState, Role};
 
 pub(super) const STATUS_TOPIC: &str = "volume-status";
 pub(super) const USERS_TOPIC: &str = "volume-users";
@@ -49,7 +49,7 @@ pub(in crate::daemon) struct VolumeProbe {
     pub(in crate::daemon) uris: Vec<String>,
     /// The last error of a step that the node is retrying.
     pub(in crate::daemon) problem: Option<String>,
-    /// The progress of a disk that the node is copying.
+    /// The progress of a disk that the node is copying, or that a resync is filling.
     pub(in crate::daemon) percent: Option<u8>,
 }
 
@@ -68,6 +68,9 @@ pub(super) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
         && let Ok(status) = running.status().await
     {
         probe.is_serving = status.role == Role::Primary;
+        let links = status.peers.iter().flat_map(|peer| &peer.volumes);
+        let resync = links.filter(|it| it.replication == ConnectionState::SyncTarget).find_map(|it| it.sync.as_ref());
+        probe.percent = probe.percent.or(resync.map(|resync| resync.done_percent as u8));
         probe.uris = status.volumes.into_iter().flat_map(|volume| volume.nbd).collect();
     }
     probe
@@ -133,6 +136,10 @@ pub(super) struct Needs {
     fs: Option<String>,
     directory: Option<String>,
     vip: Option<String>,
+    /// The port of an existing volume, on which the node must be able to listen.
+    port: Option<u16>,
+    /// The IP address for that port. `None` means the member's own.
+    ip: Option<IpAddr>,
 }
 
 impl Needs {
@@ -142,6 +149,17 @@ impl Needs {
             fs: volume.mount.as_ref().map(|mount| mount.fs.clone()),
             directory: volume.mount.as_ref().map(|mount| mount.directory.clone()),
             vip: volume.vip.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// What an existing volume needs on a new host. A host in another site need not be on the network of the virtual IP.
+    pub(super) fn of_new_host(name: &str, volume: &Volume, address: Option<SocketAddr>, is_remote: bool) -> Self {
+        Self {
+            vip: volume.vip.clone().filter(|_| !is_remote),
+            port: Some(address.map_or(volume.port, |address| address.port())),
+            ip: address.map(|address| address.ip()),
+            ..Self::of(name, volume)
         }
     }
 }
@@ -238,6 +256,7 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, String>) -> 
             format!("cannot mount a volume on {directory}: that would hide {hidden}, which shimaid on {name} needs");
         host.objection = Some(CatalogError::usage(message));
     }
+    host.objection = host.objection.or_else(|| port_objection(node, needs));
     host.cannot_grow_ext4 = effective_capabilities() & EXT4_GROWTH_CAPABILITY == 0;
     let own = volumes::defined_names(node);
     let running = node.names().into_iter().filter(|name| own.binary_search(name).is_err());
@@ -255,6 +274,15 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, String>) -> 
         host.ports.extend(listening_ports(&fs::read_to_string(table).unwrap_or_default()));
     }
     host
+}
+
+/// Why this node could not listen for the peers of an existing volume.
+fn port_objection(node: &Node, needs: &Needs) -> Option<CatalogError> {
+    let (state, own, name) = (node.try_manager()?.consensus().latest(), node.name(), &needs.name);
+    let ip = needs.ip.or_else(|| Some(state.members.get(own)?.addresses.first()?.ip()))?;
+    let address = SocketAddr::new(ip, needs.port.filter(|_| node.find(name).is_none())?);
+    let error = TcpListener::bind(address).err()?;
+    Some(CatalogError::new(format!("{own} cannot listen at {address} for the peers of {name}: {error}")))
 }
 
 /// The directories with this node's cluster log, sockets and disks.

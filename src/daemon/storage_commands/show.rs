@@ -9,8 +9,8 @@ use tokio::time::timeout;
 use super::probe::probe;
 use crate::cluster::catalog;
 use crate::control::{LINE_BYTES_MAX, Response};
-use crate::daemon::pools;
 use crate::daemon::server::ReplySink;
+use crate::daemon::{multi_copy, pools};
 use crate::manager::Manager;
 use crate::watch::storage_view::{PoolView, StorageView, VolumeView};
 
@@ -20,7 +20,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest part of the view in one response. Escaping it again at most doubles it.
 const PART_BYTES_MAX: usize = LINE_BYTES_MAX / 4;
 
-/// Sends the view as JSON, in several parts if it is large. With `asks_nodes`, it has the usage of pools, the URIs and
+/// Sends the view as JSON, in several parts if it is large. With `asks_nodes`, it has the usage of pools, the URIs, the lags and
 /// the errors of steps that are being retried.
 pub(super) async fn send(manager: &Arc<Manager>, asks_nodes: bool, out: &ReplySink) {
     let mut view = from_log(manager);
@@ -80,7 +80,7 @@ async fn with_usage(manager: Arc<Manager>, mut pool: PoolView, limit: Duration) 
 }
 
 async fn with_status(manager: Arc<Manager>, mut volume: VolumeView) -> VolumeView {
-    for copy in volume.copies.iter().filter(|copy| copy.is_online) {
+    for copy in volume.copies.iter().chain(&volume.diskless_hosts).filter(|copy| copy.is_online) {
         let Ok(status) = probe(&manager, &copy.node, &volume.name).await else { continue };
         if status.is_serving {
             volume.uri = status.uris.into_iter().next();
@@ -88,6 +88,11 @@ async fn with_status(manager: Arc<Manager>, mut volume: VolumeView) -> VolumeVie
         if let Some(problem) = status.problem {
             volume.problem = Some(format!("{}: {problem}", copy.node));
         }
+    }
+    if let Some(primary) = volume.primary.clone().filter(|_| volume.minimum.is_some())
+        && let Ok(Some(status)) = multi_copy::copy_status_on(&manager, &primary, &volume.name).await
+    {
+        volume.add_status(&status);
     }
     volume
 }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::probe::{self, Needs};
 use super::wait::{Waiter, has_reached};
-use super::{adopt, unsupported};
+use super::{adopt, copies, unsupported};
 use crate::cluster::catalog::{
     self, CatalogError, Edit, MountState, NewVolume, NodeOffers, OperationKind, Origin, Source, Volume, VolumeCommand,
     format_size,
@@ -30,7 +30,7 @@ const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The lines that a command prints.
-type Outcome = Result<Vec<String>, RequestError>;
+pub(super) type Outcome = Result<Vec<String>, RequestError>;
 
 pub(super) async fn perform(node: &Arc<Node>, command: VolumeCommand, out: &ReplySink) -> Result<(), RequestError> {
     let manager = cluster::manager(node).await?;
@@ -52,6 +52,11 @@ pub(super) async fn perform(node: &Arc<Node>, command: VolumeCommand, out: &Repl
         VolumeCommand::Delete { name, keeps_disks } => run(name).delete(*keeps_disks).await?,
         VolumeCommand::ReplaceDisk { name, node, pool } => run(name).replace_disk(node, pool.as_deref()).await?,
         VolumeCommand::Rollback { name, snapshot } => run(name).roll_back(snapshot).await?,
+        VolumeCommand::AddCopy { name, copy } => run(name).add_copy(copy).await?,
+        VolumeCommand::RemoveCopy { name, node } => run(name).remove_copy(node).await?,
+        VolumeCommand::MoveSite { name, node } => run(name).move_site(node).await?,
+        VolumeCommand::Convert { name } => run(name).convert().await?,
+        VolumeCommand::Evacuate { node: old } => copies::evacuate(node, &manager, old, out).await?,
         VolumeCommand::Adopt { name, pool } => adopt::adopt(&manager, &state, name, pool.as_deref()).await?,
         VolumeCommand::Dump { name } => vec![dump(&state, name)?],
         _ => return Err(unsupported()),
@@ -71,9 +76,9 @@ fn dump(state: &ClusterState, name: &str) -> Result<String, CatalogError> {
 }
 
 /// One run of a command on one volume.
-struct Run<'a> {
-    manager: Arc<Manager>,
-    waiter: Waiter<'a>,
+pub(super) struct Run<'a> {
+    pub(super) manager: Arc<Manager>,
+    pub(super) waiter: Waiter<'a>,
 }
 
 impl Run<'_> {
@@ -167,7 +172,11 @@ impl Run<'_> {
         let change = |edit: &mut Edit<'_>| {
             let volume = edit.volume(name)?;
             definition::apply_options(volume, options)?;
-            definition::check(name, volume)
+            definition::check(name, volume)?;
+            if volume.rebuild_after_seconds.is_some() {
+                edit.require_copies_level();
+            }
+            Ok(())
         };
         self.manager.update_catalog(change).await?;
         Ok(vec![format!("saved the options of {name}, which its nodes now apply")])
@@ -223,7 +232,7 @@ impl Run<'_> {
         let old = volume.copies.get(node);
         let pool = pool.or_else(|| old?.disk.pool.as_deref()).unwrap_or(&volume.pool);
         // A node without a copy must also be able to mount the volume.
-        let needs = old.is_none().then(|| Needs::of(name, volume));
+        let needs = old.is_none().then(|| Needs::of_new_host(name, volume, None, false));
         let offers =
             probe::offers(&self.manager, before, needs.as_ref(), |it| (it == node).then(|| pool.to_owned())).await;
         let id = self.manager.update_catalog(|edit| catalog::plan_replace(edit, name, node, pool, &offers)).await?;
@@ -241,7 +250,7 @@ impl Run<'_> {
         // A cluster resource that depends on the volume is a better explanation than its processes.
         catalog::plan_delete(&mut Edit::new(before, Timestamp::default(), 0), name, keeps_disks)?;
         let volume = before.catalog().volume(name)?;
-        for node in volume.copies.keys().filter(|node| catalog::is_online(before, node)) {
+        for (node, _) in volume.hosts().filter(|(node, _)| catalog::is_online(before, node)) {
             self.check_unused(node).await?;
         }
         let plan = |edit: &mut Edit<'_>| match edit.volume(name)?.id == volume.id {
@@ -281,7 +290,7 @@ impl Run<'_> {
     }
 
     /// Waits for an operation that has just been planned. If it is undone, also waits until its new disks are gone.
-    async fn finish(&self, id: u64, kind: &OperationKind) -> Result<Arc<ClusterState>, RequestError> {
+    pub(super) async fn finish(&self, id: u64, kind: &OperationKind) -> Result<Arc<ClusterState>, RequestError> {
         crash_point("command:planned");
         let result = self.waiter.until_committed(id, kind).await;
         if result.is_err() && self.manager.current_state().is_some() {
@@ -301,7 +310,7 @@ impl Run<'_> {
     }
 
     /// The lines that say where clients find the volume.
-    async fn where_served(&self, state: &ClusterState, volume: &Volume) -> Vec<String> {
+    pub(super) async fn where_served(&self, state: &ClusterState, volume: &Volume) -> Vec<String> {
         let name = self.waiter.name;
         let Some(primary) = catalog::holder(state, name) else { return Vec::new() };
         let uris = probe::probe(&self.manager, primary, name).await.map(|probe| probe.uris).unwrap_or_default();

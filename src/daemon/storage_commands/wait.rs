@@ -137,7 +137,11 @@ impl Waiter<'_> {
         let lagging = |state: &ClusterState| -> Vec<String> {
             let volume = state.catalog().volumes.get(name).filter(|_| catalog::holder(state, name).is_some());
             let nodes = volume.into_iter().flat_map(|volume| volume.copies.keys());
-            let is_awaited = |node: &&String| !resync_targets.contains(node) && catalog::is_online(state, node);
+            let is_awaited = |node: &&String| {
+                !resync_targets.contains(node)
+                    && catalog::is_online(state, node)
+                    && !catalog::is_asynchronous(state, name, node)
+            };
             nodes.filter(is_awaited).filter(|node| !catalog::is_in_sync(state, name, node)).cloned().collect()
         };
         let check = |state: &ClusterState| match lagging(state).is_empty() {
@@ -147,6 +151,65 @@ impl Waiter<'_> {
         // The change itself has succeeded, whatever ends this wait.
         let _ = timeout(SYNC_TIMEOUT, self.until(check)).await;
         self.node.try_manager().map(|manager| lagging(&manager.consensus().latest())).unwrap_or_default()
+    }
+
+    /// Waits until a resync has filled a new copy, and a synchronous one is in the in-sync set.
+    pub(super) async fn until_filled(&self, node: &String) -> Result<Arc<ClusterState>, RequestError> {
+        let name = self.name;
+        self.until(|state| {
+            let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
+            if !volume.copies.contains_key(node) || catalog::is_leaving(state, name, node) {
+                return Err(CatalogError::new(format!("the copy of {name} on {node} was removed in the meantime")));
+            }
+            self.check_failures(state, volume, |operation| operation == "start")?;
+            let is_ready =
+                if catalog::is_asynchronous(state, name, node) { catalog::is_filled } else { catalog::is_in_sync };
+            match is_ready(state, name, node) {
+                true => Ok(None),
+                false => pending(format!("filling the copy of {name} on {node}"), [node], false),
+            }
+        })
+        .await
+    }
+
+    /// Waits until a host that is leaving has been removed.
+    pub(super) async fn until_host_is_removed(&self, node: &str) -> Result<Arc<ClusterState>, RequestError> {
+        let name = self.name;
+        self.until(|state| {
+            let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
+            self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote"))?;
+            let activity = match volume.host(node) {
+                None => return Ok(None),
+                Some(_) if catalog::holder(state, name) == Some(node) => format!("moving {name} away from {node}"),
+                Some(_) => format!("removing {node} from {name}"),
+            };
+            pending(activity, [], false)
+        })
+        .await
+    }
+
+    /// Waits until the Primary and the whole in-sync set are in a site.
+    pub(super) async fn until_site_serves(&self, site: u8) -> Result<Arc<ClusterState>, RequestError> {
+        let name = self.name;
+        self.until(|state| {
+            let (volume, set) =
+                state.catalog().volumes.get(name).zip(catalog::copy_set(state, name)).ok_or_else(|| self.deleted())?;
+            if set.site != site {
+                return Err(CatalogError::new(format!("{name} was moved to another site in the meantime")));
+            }
+            self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote" | "promote"))?;
+            let is_there = |node: &str| set.site_of(node) == Some(site);
+            let is_settled = volume.copies.keys().all(|node| is_there(node) || !catalog::is_in_sync(state, name, node));
+            if is_settled && catalog::holder(state, name).is_some_and(is_there) {
+                return Ok(None);
+            }
+            pending(
+                format!("moving {name} to the other site"),
+                volume.copies.keys().filter(|node| is_there(node)),
+                false,
+            )
+        })
+        .await
     }
 
     /// Waits until the online nodes have deleted the volume's discarded disks.
@@ -184,7 +247,8 @@ impl Waiter<'_> {
             }
             if Instant::now() >= report_at {
                 match self.report_progress(&manager, &pending).await {
-                    Ok(()) => healthy_at = Instant::now(),
+                    Ok(false) => healthy_at = Instant::now(),
+                    Ok(true) => (healthy_at, activity_since) = (Instant::now(), Instant::now()),
                     Err(problem) if healthy_at.elapsed() >= PROBLEM_TIMEOUT => {
                         return Err(self.unfinished(&problem).into());
                     }
@@ -202,8 +266,9 @@ impl Waiter<'_> {
         }
     }
 
-    /// Sends the progress of the slowest node to the client. Returns what currently prevents progress, if anything does.
-    async fn report_progress(&self, manager: &Manager, pending: &Pending) -> Result<(), String> {
+    /// Sends the progress of the slowest node to the client, and returns whether a node is copying data. The error is what
+    /// currently prevents progress.
+    async fn report_progress(&self, manager: &Manager, pending: &Pending) -> Result<bool, String> {
         let mut problem = manager.current_state().is_none().then(|| "this node has no quorum".to_owned());
         let mut percents = Vec::new();
         for node in &pending.nodes {
@@ -214,7 +279,7 @@ impl Waiter<'_> {
         }
         let (sentence, percent) = (pending.activity.clone(), percents.into_iter().min().map(f64::from));
         self.out.send(Response::Progress { sentence, percent, rate_bytes_per_s: None, seconds_left: None }).await;
-        problem.map_or(Ok(()), Err)
+        problem.map_or(Ok(percent.is_some()), Err)
     }
 
     /// Fails if an operation of one of the volume's cluster resources has failed since the command began.

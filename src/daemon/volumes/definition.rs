@@ -1,13 +1,15 @@
 //! Renders a catalog volume as `.res` text, and validates its options.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use crate::cluster::catalog::{CatalogError, Volume, VolumeCopy};
+use crate::cluster::catalog::{self, CatalogError, QUORUM_OPTIONS, Volume, VolumeCopy};
 use crate::cluster::state::ClusterState;
 use crate::config::options::{self, OptionSpec, Section, Settable};
 use crate::config::{Config, MemoryFiles, check_override};
 use crate::daemon::settings::{digest, extended_settings};
+use crate::model::copies::{CopyHost, CopySet};
 use crate::model::names::nearest;
 use crate::model::units::SECTOR_BYTES;
 
@@ -19,22 +21,25 @@ pub(super) const MEMBER_TLS_LINE: &str = "    # The link uses the certificates o
 const SECTIONS: [Section; 4] = [Section::Options, Section::Net, Section::Disk, Section::Handlers];
 
 /// The options that a volume cannot have, each with the reason.
-const FORBIDDEN: [(&str, &str); 5] = [
+const FORBIDDEN: [(&str, &str); 4] = [
     ("size", "use `shimai volume grow` to change the size"),
-    ("quorum", "the cluster's quorum decides which node may write"),
     ("fencing", "the cluster's grant decides which node may write"),
     ("allow-two-primaries", "the cluster allows only one writer"),
     ("resync-after", "the resyncs of volumes cannot be ordered"),
 ];
 
+/// The option of the catalog itself that `.res` files do not have.
+const REBUILD_AFTER: &str = "rebuild-after";
+
 /// Returns the `.res` text of a volume that has copies.
 pub(in crate::daemon) fn render(state: &ClusterState, name: &str, volume: &Volume) -> String {
     let member_addresses = |node: &String| state.members.get(node).map_or(&[][..], |member| &member.addresses[..]);
-    let all: Vec<&[SocketAddr]> = volume.copies.keys().map(member_addresses).filter(|it| !it.is_empty()).collect();
+    let all: Vec<&[SocketAddr]> =
+        volume.hosts().map(|(node, _)| member_addresses(node)).filter(|it| !it.is_empty()).collect();
     // Both ends of a link need the same address family.
     let is_common = |address: &&SocketAddr| all.iter().all(|of| of.iter().any(|it| it.is_ipv6() == address.is_ipv6()));
     let is_ipv6 = all.iter().copied().flatten().find(is_common).is_some_and(SocketAddr::is_ipv6);
-    let address = |node: &String| {
+    let address = |node: &String, copy: &VolumeCopy| {
         let own = member_addresses(node);
         match own.iter().find(|address| address.is_ipv6() == is_ipv6).or(own.first()).copied() {
             Some(mut address) => {
@@ -42,24 +47,65 @@ pub(in crate::daemon) fn render(state: &ClusterState, name: &str, volume: &Volum
                 address
             }
             // The node has left the cluster. It stays a peer, so that the other copy tracks what it lacks.
+            None if volume.is_multi_copy => {
+                // Two peers are told apart by their IP addresses.
+                let ip = Ipv4Addr::new(127, 0, 254, copy.node_id.saturating_add(1));
+                SocketAddr::new(if is_ipv6 { ip.to_ipv6_mapped().into() } else { ip.into() }, 1)
+            }
             None if is_ipv6 => SocketAddr::new(Ipv6Addr::LOCALHOST.into(), 1),
             None => SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 1),
         }
     };
+    let set = catalog::copy_set(state, name).filter(|_| volume.is_multi_copy);
     let hosts =
-        volume.copies.iter().map(|(node, copy)| host(node, copy, copy.address.unwrap_or_else(|| address(node))));
-    resource(name, volume, &hosts.collect::<String>())
+        volume.hosts().map(|(node, copy)| host(node, copy, copy.address.unwrap_or_else(|| address(node, copy)), set));
+    resource(name, volume, &hosts.collect::<String>(), set)
+}
+
+/// Returns a multi-copy volume with the handlers that take a snapshot before a resync, ahead of the operator's own.
+/// Without the program `shimai` there are none, because a handler that fails keeps the resync from starting.
+pub(super) fn with_resync_handlers(name: &str, volume: &Volume) -> Volume {
+    let mut volume = volume.clone();
+    let beside_daemon = std::env::current_exe().ok().map(|daemon| daemon.with_file_name("shimai"));
+    let installed = ["/usr/local/bin/shimai", "/usr/bin/shimai"].map(std::path::PathBuf::from);
+    let program = beside_daemon.into_iter().chain(installed).find(|program| volume.is_multi_copy && program.is_file());
+    let Some(program) = program else { return volume };
+    let program = program.display().to_string().replace('\'', r"'\''");
+    for (key, arguments, separator) in
+        [("handlers.before-resync-target", "begin", " || exit; "), ("handlers.after-resync-target", "end", "; ")]
+    {
+        let own = format!("'{program}' volume resync-snapshot {arguments} {name}");
+        let commands: Vec<String> = [own].into_iter().chain(volume.options.remove(key)).collect();
+        volume.options.insert(key.into(), commands.join(separator));
+    }
+    volume
 }
 
 /// Checks that a node could run the volume with its options.
 pub(in crate::daemon) fn check(name: &str, volume: &Volume) -> Result<(), CatalogError> {
-    let example = |node: &str, node_id: u8| {
+    let invalid = |why: String| CatalogError::usage(format!("the options of {name} are invalid: {why}"));
+    if let Some(key) = volume.options.keys().find(|key| !volume.is_multi_copy && catalog::is_multi_copy_option(key)) {
+        let option = key.trim_start_matches("options.");
+        return Err(CatalogError::usage(format!(
+            "a two-copy volume cannot have the option {option}: the cluster's quorum decides which node may write"
+        )));
+    }
+    if volume.is_multi_copy && volume.options.get("net.protocol").is_some_and(|it| !it.eq_ignore_ascii_case("C")) {
+        return Err(CatalogError::usage(format!(
+            "a volume with more than two hosts needs protocol C; for an asynchronous copy, run `shimai volume add-copy {name} NODE --async`"
+        )));
+    }
+    let nodes = &["a", "b", "c"][..2 + usize::from(volume.is_multi_copy)];
+    let mut set = CopySet::default();
+    set.hosts = nodes.iter().map(|node| ((*node).to_owned(), CopyHost::default())).collect();
+    let set = Some(&set).filter(|_| volume.is_multi_copy);
+    let example = |(node_id, node): (u8, &&str)| {
         let mut copy = VolumeCopy::default();
         (copy.node_id, copy.disk.path) = (node_id, "/disk".into());
-        host(node, &copy, SocketAddr::new(IpAddr::from([192, 0, 2, 1 + node_id]), 7788))
+        host(node, &copy, SocketAddr::new(IpAddr::from([192, 0, 2, 1 + node_id]), 7788), set)
     };
-    let text = resource(name, volume, &(example("a", 0) + &example("b", 1)));
-    let invalid = |why: String| CatalogError::usage(format!("the options of {name} are invalid: {why}"));
+    let text =
+        resource(name, &with_resync_handlers(name, volume), &(0..).zip(nodes).map(example).collect::<String>(), set);
     let config = Config::load("volume.res", &MemoryFiles::single("volume.res", text))
         .map_err(|errors| invalid(errors.first().map(|error| error.kind.to_string()).unwrap_or_default()))?;
     let resource = config.resolve(name, "a").map_err(|error| invalid(error.to_string()))?;
@@ -72,6 +118,11 @@ pub(in crate::daemon) fn check(name: &str, volume: &Volume) -> Result<(), Catalo
 /// Applies `OPTION=VALUE` pairs to a volume. An empty value resets the option.
 pub(in crate::daemon) fn apply_options(volume: &mut Volume, options: &[(String, String)]) -> Result<(), CatalogError> {
     for (name, value) in options {
+        if name == REBUILD_AFTER {
+            let seconds = (!value.is_empty()).then(|| catalog::parse_interval(value)).transpose();
+            volume.rebuild_after_seconds = seconds.map_err(|why| CatalogError::usage([name, why].join(": ")))?;
+            continue;
+        }
         let spec = find_option(name)?;
         let key = format!("{}.{}", spec.section.keyword(), spec.name);
         if !value.is_empty() {
@@ -92,21 +143,21 @@ pub(in crate::daemon) fn apply_options(volume: &mut Volume, options: &[(String, 
 }
 
 fn find_option(name: &str) -> Result<&'static OptionSpec, CatalogError> {
-    let Some(spec) = SECTIONS.into_iter().find_map(|section| options::find(section, name)) else {
+    SECTIONS.into_iter().find_map(|section| options::find(section, name)).ok_or_else(|| {
         let known = SECTIONS.into_iter().flat_map(options::section).filter(|spec| spec.effect).map(|spec| spec.name);
-        return Err(CatalogError::usage(match nearest(name, known) {
+        CatalogError::usage(match nearest(name, known.chain([REBUILD_AFTER])) {
             Some(nearest) => format!("there is no volume option {name:?}; did you mean {nearest}?"),
             None => format!("there is no volume option {name:?}"),
-        }));
-    };
-    match FORBIDDEN.iter().find(|(forbidden, _)| *forbidden == spec.name) {
-        Some((_, why)) => Err(CatalogError::usage(format!("a volume cannot have the option {name}: {why}"))),
-        None => Ok(spec),
-    }
+        })
+    })
 }
 
 fn check_value(spec: &OptionSpec, value: &str) -> Result<(), CatalogError> {
     let name = spec.name;
+    // An adopted volume may have such an option, so resetting it is allowed.
+    if let Some((_, why)) = FORBIDDEN.iter().find(|(forbidden, _)| *forbidden == name) {
+        return Err(CatalogError::usage(format!("a volume cannot have the option {name}: {why}")));
+    }
     if !spec.effect {
         return Err(CatalogError::usage(format!("the option {name} has no effect in shimai")));
     }
@@ -121,8 +172,14 @@ fn check_value(spec: &OptionSpec, value: &str) -> Result<(), CatalogError> {
     }
 }
 
-fn resource(name: &str, volume: &Volume, hosts: &str) -> String {
+fn resource(name: &str, volume: &Volume, hosts: &str, set: Option<&CopySet>) -> String {
     let mut options = volume.options.clone();
+    if let Some(set) = set {
+        // The option also keeps a resource with only two hosts under the multi-copy rules.
+        let [by_quorum, by_redundancy] = QUORUM_OPTIONS;
+        options.remove(by_redundancy);
+        options.insert(by_quorum.into(), quorum(set, set.site).to_string());
+    }
     options.insert("disk.size".into(), format!("{}s", volume.size / SECTOR_BYTES));
     let mut text = format!("resource {} {{\n", quoted(name));
     if volume.uses_member_tls {
@@ -140,20 +197,56 @@ fn resource(name: &str, volume: &Volume, hosts: &str) -> String {
             let _ = write!(text, "    {section} {{\n{lines}    }}\n");
         }
     }
-    text + hosts + "}\n"
+    text + hosts + &set.map(connections).unwrap_or_default() + "}\n"
 }
 
-fn host(node: &str, copy: &VolumeCopy, address: SocketAddr) -> String {
+/// The value of the option `quorum` that gives a site its minimum. DRBD counts diskless hosts in it.
+fn quorum(set: &CopySet, site: u8) -> usize {
+    set.minimum(site) + set.hosts.values().filter(|host| host.site == site && host.is_diskless).count()
+}
+
+/// A mesh for each site, and a connection with protocol A for each two hosts of different sites.
+fn connections(set: &CopySet) -> String {
+    let mut sites: BTreeMap<u8, Vec<String>> = BTreeMap::new();
+    for (node, host) in &set.hosts {
+        sites.entry(host.site).or_default().push(host_name(node));
+    }
+    let mut text = String::new();
+    for (site, hosts) in &sites {
+        if hosts.len() > 1 {
+            let _ = writeln!(text, "    connection-mesh {{ hosts {}; }}", hosts.join(" "));
+        }
+        let others = sites.iter().filter(|(other, _)| *other > site).flat_map(|(_, hosts)| hosts);
+        for (one, other) in others.flat_map(|other| hosts.iter().map(move |one| (one, other))) {
+            let _ = writeln!(text, "    connection {{ host {one}; host {other}; net {{ protocol A; }} }}");
+        }
+    }
+    text
+}
+
+fn host(node: &str, copy: &VolumeCopy, address: SocketAddr, set: Option<&CopySet>) -> String {
     let family = if address.is_ipv6() { "ipv6" } else { "ipv4" };
-    let lines = [
+    let own = set.and_then(|set| Some((set, set.hosts.get(node)?)));
+    let mut lines = vec![
         format!("node-id {}", copy.node_id),
         format!("address {family} {address}"),
         format!("device minor {}", copy.minor),
-        format!("disk {}", quoted(&copy.disk.path)),
-        format!("meta-disk {}", copy.disk.meta_disk.as_deref().unwrap_or("internal")),
     ];
-    let node = if node.bytes().all(|byte| byte.is_ascii_digit()) { format!("\"{node}\"") } else { quoted(node) };
-    format!("    on {node} {{\n        {};\n    }}\n", lines.join(";\n        "))
+    if own.is_some_and(|(_, host)| host.is_diskless) {
+        lines.push("disk none".into());
+    } else {
+        lines.push(format!("disk {}", quoted(&copy.disk.path)));
+        lines.push(format!("meta-disk {}", copy.disk.meta_disk.as_deref().unwrap_or("internal")));
+    }
+    let mut text = format!("    on {} {{\n        {};\n", host_name(node), lines.join(";\n        "));
+    if let Some((set, host)) = own.filter(|(set, host)| host.site != set.site) {
+        let _ = writeln!(text, "        options {{ quorum {}; }}", quorum(set, host.site));
+    }
+    text + "    }\n"
+}
+
+fn host_name(node: &str) -> String {
+    if node.bytes().all(|byte| byte.is_ascii_digit()) { format!("\"{node}\"") } else { quoted(node) }
 }
 
 /// Puts a value in quotes unless it is a short plain word.
@@ -231,6 +324,8 @@ mod tests {
             ("ping-int", "500", "500"),
             ("size", "1G", "volume grow"),
             ("allow-two-primaries", "yes", "only one writer"),
+            ("quorum", "majority", "a two-copy volume cannot"),
+            ("rebuild-after", "10", "with the unit"),
             ("tcp-cork", "no", "no effect"),
             ("tls", "maybe", "maybe"),
             ("verify-alg", "rot13", "rot13"),

@@ -78,7 +78,7 @@ pub(super) fn uninstall(state_dir: &Path, node: &str, name: &str, catalog: &Cata
     let volume = resource.and_then(|resource| resource.volumes.into_iter().next());
     let is_discarded = |path: &str| catalog.tombstones.values().any(|it| it.node == node && it.disk.path == path);
     let is_minor_reused =
-        |minor: u32| catalog.volumes.values().filter_map(|it| it.copies.get(node)).any(|copy| copy.minor == minor);
+        |minor: u32| catalog.volumes.values().filter_map(|it| it.host(node)).any(|copy| copy.minor == minor);
     let withdraw = || match volume {
         Some(volume) if volume.disk.as_deref().is_none_or(|path| is_discarded(path) || !Path::new(path).exists()) => {
             if disk.exists() && !is_minor_reused(volume.minor) {

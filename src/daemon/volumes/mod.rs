@@ -39,7 +39,8 @@ pub(super) struct LocalVolumes {
 
 /// Returns the last error of a step that this node is retrying.
 pub(super) fn problem(node: &Node, name: &str) -> Option<String> {
-    lock(&node.volumes.problems).get(name).cloned()
+    let problem = lock(&node.volumes.problems).get(name).cloned();
+    problem.or_else(|| super::snapshots::resync_problem(node, name))
 }
 
 /// Returns the progress of the disk that this node is copying for a volume.

@@ -42,7 +42,7 @@ pub(in crate::daemon) async fn before_start(node: &Node, name: &str) -> Result<(
         lock(&node.volumes.last_starts).remove(name);
     }
     write_definition(node, &state, name).await.map_err(cluster_error)?;
-    let Some(copy) = copy.filter(|_| node.find(name).is_none()) else { return Ok(()) };
+    let Some(copy) = copy.filter(|copy| !copy.disk.path.is_empty() && node.find(name).is_none()) else { return Ok(()) };
     let state_dir = node.state_dir().to_owned();
     let activate = move || {
         if let Some(pool) = &copy.disk.pool {
@@ -78,8 +78,9 @@ async fn state_that_allows_start(node: &Node, name: &str) -> Result<Arc<ClusterS
     }
 }
 
+/// The record of this node's copy, or of this node as a diskless host.
 pub(super) fn local_copy<'a>(state: &'a ClusterState, node: &Node, name: &str) -> Option<&'a VolumeCopy> {
-    state.catalog().volumes.get(name)?.copies.get(node.name())
+    state.catalog().volumes.get(name)?.host(node.name())
 }
 
 /// Writes or withdraws the definition file. The caller holds the resource's lock.
@@ -88,8 +89,11 @@ async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) ->
     let (state, name) = (Arc::clone(state), name.to_owned());
     blocking(move || {
         let volume = state.catalog().volumes.get(&name);
-        match volume.and_then(|volume| Some((volume, volume.copies.get(&own_name)?))) {
-            Some((volume, copy)) => files::install(&state_dir, &name, copy, &definition::render(&state, &name, volume)),
+        match volume.and_then(|volume| Some((volume, volume.host(&own_name)?))) {
+            Some((volume, copy)) => {
+                let text = definition::render(&state, &name, &definition::with_resync_handlers(&name, volume));
+                files::install(&state_dir, &name, copy, &text)
+            }
             None => files::uninstall(&state_dir, &own_name, &name, state.catalog()),
         }
     })

@@ -7,19 +7,23 @@ use std::sync::Arc;
 
 use super::reconciler::VolumeTask;
 use super::{blocking, file_system, files, lock};
-use crate::cluster::catalog::{Disk, Source, Step, StepResult};
+use crate::cluster::catalog::{Disk, Source, Step, StepResult, StoppedDisk, Volume};
 use crate::cluster::state::ClusterState;
 use crate::control::Verb;
+use crate::control::status::PeerStatus;
 use crate::daemon::crash_point::crash_point;
 use crate::daemon::node::{Node, ShutdownPhase};
 use crate::daemon::pools::{Contents, PoolStorage, disk_bytes};
 use crate::daemon::running::RunningResource;
 use crate::daemon::server::ReplySink;
-use crate::daemon::{local_devices, snapshots};
-use crate::engine::offline::create_initial_md;
+use crate::daemon::{local_devices, settings, snapshots};
+use crate::engine::offline::{MetadataLocation, create_initial_md, read_stopped_disk};
 use crate::model::state::{ConnectionState, Role};
 use crate::model::units::SECTOR_BYTES;
 use crate::replica::event::Command;
+
+/// The bitmap slots on a new disk of a multi-copy volume: one for each other copy. [`disk_bytes`] leaves room for them.
+const MULTI_COPY_SLOTS: u32 = 4;
 
 /// Why a step has no result yet. It is tried again in both cases.
 #[derive(Debug)]
@@ -43,6 +47,7 @@ pub(super) fn label(step: &Step) -> &'static str {
         Step::BuildDisk { .. } => "build-disk",
         Step::ExtendDisk { .. } => "extend-disk",
         Step::ConfirmStopped { .. } => "confirm-stopped",
+        Step::InspectStoppedDisk { .. } => "inspect-stopped-disk",
         Step::CheckDisk { .. } => "check-disk",
         Step::Resize { .. } => "resize",
         Step::Format { .. } => "format",
@@ -66,6 +71,12 @@ pub(super) async fn perform(
         Step::ExtendDisk { disk, size, .. } => {
             return Ok(extend(task, state, disk, size).await.map_or_else(failed, |()| StepResult::Done));
         }
+        Step::InspectStoppedDisk { .. } => {
+            confirm_stopped(&task.node, &task.name).await?;
+            return Ok(inspect(&task.node, &task.name)
+                .await
+                .map_or_else(failed, |disk| StepResult::Inspected { disk }));
+        }
         Step::CheckDisk { disk } => {
             if !exists(task, state, disk).await? {
                 return Ok(StepResult::DiskMissing);
@@ -73,7 +84,7 @@ pub(super) async fn perform(
         }
         Step::RemoveDisk { disk } => remove(task, state, disk).await?,
         Step::ConfirmStopped { .. } => confirm_stopped(&task.node, &task.name).await?,
-        Step::Resize { size } => resize(&task.node, &task.name, size).await?,
+        Step::Resize { size } => resize(&task.node, state, &task.name, size).await?,
         Step::Format { fs } => file_system::format(task, &fs).await?,
         Step::GrowFileSystem { size } => file_system::grow(task, state, size).await?,
         _ => return Err(format!("this version cannot perform the step {step:?}").into()),
@@ -109,6 +120,8 @@ struct NewContents {
 async fn build(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, new: NewContents) -> Result<String, String> {
     let NewContents { operation, source, size, generation } = new;
     let (node, name, states) = (Arc::clone(&task.node), task.name.clone(), task.manager()?.consensus().state());
+    let is_multi_copy = state.catalog().volumes.get(&name).is_some_and(Volume::will_be_multi_copy);
+    let slots = if is_multi_copy { MULTI_COPY_SLOTS } else { 1 };
     in_pool(task, state, disk, move |pool, disk| {
         let (contents, total) = match &source {
             Source::Snapshot { disk, bytes } => (Contents::CopyOf { disk, bytes: *bytes }, *bytes),
@@ -125,7 +138,7 @@ async fn build(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, new: Ne
         let generation = (source != Source::Peer).then_some(generation);
         let mut write_metadata = |path: &Path| {
             crash_point("build:allocated");
-            create_initial_md(path, size, generation).map_err(|error| error.to_string())?;
+            create_initial_md(path, size, generation, slots).map_err(|error| error.to_string())?;
             crash_point("build:prepared");
             Ok(())
         };
@@ -189,6 +202,23 @@ async fn confirm_stopped(node: &Node, name: &str) -> Result<(), Unfinished> {
     if node.find(name).is_none() { Ok(()) } else { Err(Unfinished::Waiting) }
 }
 
+/// Reads the metadata of the copy of a volume that is stopped.
+async fn inspect(node: &Node, name: &str) -> Result<StoppedDisk, String> {
+    let resource = node.config_for(name).and_then(|config| node.resolve(&config, name)).map_err(|it| it.to_string())?;
+    let location = resource.volumes.first().and_then(|volume| {
+        let paths = settings::backing_paths(volume)?;
+        Some(MetadataLocation {
+            path: paths.metadata.unwrap_or(paths.data),
+            placement: settings::placement(&volume.meta),
+        })
+    });
+    let location = location.ok_or("the volume has no disk on this node")?;
+    let mut disk = StoppedDisk::default();
+    (disk.generation, disk.is_clean) =
+        blocking(move || read_stopped_disk(&location).map_err(|it| it.to_string())).await?;
+    Ok(disk)
+}
+
 /// Returns the resource and its size in bytes, once this node serves it.
 pub(super) async fn serving(node: &Node, name: &str) -> Result<(Arc<RunningResource>, u64), Unfinished> {
     let running = node.find(name).ok_or(Unfinished::Waiting)?;
@@ -197,14 +227,16 @@ pub(super) async fn serving(node: &Node, name: &str) -> Result<(Arc<RunningResou
     Ok((running, volume.size_sectors * SECTOR_BYTES))
 }
 
-async fn resize(node: &Node, name: &str, size: u64) -> Result<(), Unfinished> {
+async fn resize(node: &Node, state: &ClusterState, name: &str, size: u64) -> Result<(), Unfinished> {
+    let has_copy = |peer: &str| state.catalog().volumes.get(name).is_some_and(|it| it.copies.contains_key(peer));
     let (running, bytes) = serving(node, name).await?;
     if bytes < size {
         let peers = running.status().await.map_err(|error| error.to_string())?.peers;
-        if let Some(peer) = peers.iter().find(|peer| peer.connection < ConnectionState::Connected) {
+        let is_awaited = |peer: &&PeerStatus| peer.connection < ConnectionState::Connected && has_copy(&peer.name);
+        if let Some(peer) = peers.iter().find(is_awaited) {
             return Err(format!("{name} grows when the copy on {} is connected again", peer.name).into());
         }
-        // The added range is resynced, because it holds the old metadata, which differs between the nodes.
+        // A pair resyncs the added range, because it holds the old metadata, which differs between the nodes.
         let sectors = Some(size / SECTOR_BYTES);
         let resize = Command::Resize { volume: 0, sectors, assume_peer_has_space: false, assume_clean: false };
         running.command(resize).await.map_err(|error| format!("cannot resize {name}: {error}"))?;

@@ -1,4 +1,4 @@
-//! Writes the first metadata of a disk that a pool has just allocated.
+//! The metadata of catalog volumes: writes that of a new disk, and reads that of a stopped one.
 
 use std::path::Path;
 
@@ -8,15 +8,20 @@ use crate::metadata::superblock::{DeviceFlags, Superblock};
 use crate::model::generation_id::GenerationId;
 use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES};
 
-/// Writes internal v09 metadata for one peer behind `size` bytes of data. It blocks.
+/// Writes internal v09 metadata with `slots` bitmap slots behind `size` bytes of data. It blocks.
 ///
 /// Unlike `create-md`, it overwrites whatever is in the metadata area, such as the metadata and the label that a
 /// snapshot brought along. With a `generation`, the disk is UpToDate with that current UUID and an empty bitmap, so two
 /// such disks connect without a resync. Without one, the disk is Inconsistent.
-pub(crate) fn create_initial_md(path: &Path, size: u64, generation: Option<u64>) -> Result<(), OfflineError> {
+pub(crate) fn create_initial_md(
+    path: &Path,
+    size: u64,
+    generation: Option<u64>,
+    slots: u32,
+) -> Result<(), OfflineError> {
     let location = MetadataLocation { path: path.to_owned(), placement: Placement::Internal };
     with_device(&location, false, async |device| {
-        let layout = device.layout(Format::V09, 1, Striping::default(), BLOCK_BYTES as u32)?;
+        let layout = device.layout(Format::V09, slots, Striping::default(), BLOCK_BYTES as u32)?;
         let usable_bytes = layout.usable_sectors * SECTOR_BYTES;
         if usable_bytes < size {
             let (bytes, minimum) = (device.size(), device.size() + (size - usable_bytes));
@@ -31,6 +36,21 @@ pub(crate) fn create_initial_md(path: &Path, size: u64, generation: Option<u64>)
             superblock.flags.insert(DeviceFlags::WAS_UP_TO_DATE);
         }
         device.write_all(&layout, &superblock, &[]).await
+    })
+}
+
+/// Returns the current UUID of a disk that is not attached, without the Primary flag, and whether the disk is clean:
+/// consistent, stopped as a Secondary, and without a bit for another copy. It blocks.
+pub(crate) fn read_stopped_disk(location: &MetadataLocation) -> Result<(u64, bool), OfflineError> {
+    with_device(location, true, async |device| {
+        let (superblock, layout) = device.read_superblock().await?;
+        let slots = device.read_bitmap(&superblock, &layout).await?;
+        // A slot without an owner is not maintained.
+        let owned = superblock.peers.iter().filter_map(|peer| slots.get(peer.bitmap_index? as usize));
+        let has_marks = owned.flatten().any(|word| *word != 0);
+        let has = |flag| superblock.flags.contains(flag);
+        let has_crashed = has(DeviceFlags::PRIMARY_IND) || has(DeviceFlags::CRASHED_PRIMARY);
+        Ok((superblock.generations.current.masked(), has(DeviceFlags::CONSISTENT) && !has_crashed && !has_marks))
     })
 }
 
@@ -61,7 +81,7 @@ mod tests {
     #[test]
     fn disk_with_a_generation_is_up_to_date_and_keeps_its_data() {
         let disk = used_disk(SIZE + (1 << 20));
-        create_initial_md(&disk, SIZE, Some(0x1234_5678)).unwrap();
+        create_initial_md(&disk, SIZE, Some(0x1234_5678), 1).unwrap();
         let (superblock, is_bitmap_empty) = read_back(&disk);
         assert_eq!(superblock.generations.current, GenerationId(0x1234_5678));
         assert_eq!(superblock.effective_size_sectors, SIZE / SECTOR_BYTES);
@@ -74,17 +94,36 @@ mod tests {
     #[test]
     fn disk_without_a_generation_is_inconsistent_whatever_metadata_it_had() {
         let disk = used_disk(SIZE + (1 << 20));
-        create_initial_md(&disk, SIZE, Some(0x1234_5678)).unwrap();
-        create_initial_md(&disk, SIZE, None).unwrap();
+        create_initial_md(&disk, SIZE, Some(0x1234_5678), 1).unwrap();
+        create_initial_md(&disk, SIZE, None, 1).unwrap();
         let (superblock, _) = read_back(&disk);
         assert!(superblock.generations.current.is_just_created());
         assert!(!superblock.flags.contains(DeviceFlags::CONSISTENT));
     }
 
     #[test]
+    fn stopped_disk_is_clean_only_if_it_is_consistent_and_no_copy_lacks_a_block() {
+        let disk = used_disk(SIZE + (1 << 20));
+        let location = MetadataLocation { path: disk.to_path_buf(), placement: Placement::Internal };
+        create_initial_md(&disk, SIZE, None, 4).unwrap();
+        assert!(!read_stopped_disk(&location).unwrap().1);
+        create_initial_md(&disk, SIZE, Some(0x1234_5679), 4).unwrap();
+        for (owned_slot, is_clean) in [(0, true), (1, false)] {
+            let mark_slot_1 = with_device(&location, false, async |device| {
+                let (mut superblock, layout) = device.read_superblock().await?;
+                let mut slots = device.read_bitmap(&superblock, &layout).await?;
+                (slots[1][0], superblock.peers[2].bitmap_index) = (1, Some(owned_slot));
+                device.write_all(&layout, &superblock, &slots).await
+            });
+            mark_slot_1.unwrap();
+            assert_eq!(read_stopped_disk(&location).unwrap(), (0x1234_5678, is_clean));
+        }
+    }
+
+    #[test]
     fn metadata_that_would_overlap_the_data_is_refused() {
         let disk = used_disk(SIZE);
-        let error = create_initial_md(&disk, SIZE, None).unwrap_err();
+        let error = create_initial_md(&disk, SIZE, None, 1).unwrap_err();
         assert!(error.to_string().contains("is too small for internal metadata"), "{error}");
         assert!(std::fs::read(&disk).unwrap().iter().all(|byte| *byte == 0xa5));
     }

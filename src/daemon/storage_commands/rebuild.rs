@@ -1,0 +1,88 @@
+//! `rebuild-after`: the leader replaces a copy whose node has been offline for that time.
+//!
+//! The time is measured on the leader's own clock, so it begins again with each new leader.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::copies::replacement_offers;
+use crate::cluster::catalog::{self, CatalogError, Edit};
+use crate::cluster::state::ClusterState;
+use crate::manager::Manager;
+
+/// How often the leader looks at the time while a copy is lost.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause between two attempts for one volume. An attempt can fail for lack of a spare node, or be undone.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// Runs until the manager ends.
+pub(super) async fn run(manager: &Weak<Manager>) {
+    let watch = |manager: Arc<Manager>| (manager.consensus().state(), manager.consensus().leadership());
+    let Some((mut states, mut leadership)) = manager.upgrade().map(watch) else { return };
+    let mut offline_since: BTreeMap<String, Instant> = BTreeMap::new();
+    let mut attempts: BTreeMap<String, Instant> = BTreeMap::new();
+    loop {
+        let is_leader = leadership.borrow_and_update().reign.is_some();
+        let state = Arc::clone(&states.borrow_and_update());
+        let lost = if is_leader { lost_copies(&state) } else { Vec::new() };
+        offline_since.retain(|node, _| lost.iter().any(|(_, lost, _)| lost == node));
+        attempts.retain(|_, at| at.elapsed() < RETRY_DELAY);
+        for (name, node, limit) in &lost {
+            let since = *offline_since.entry((*node).to_owned()).or_insert_with(Instant::now);
+            if since.elapsed() < *limit || attempts.contains_key(*name) {
+                continue;
+            }
+            let Some(manager) = manager.upgrade() else { return };
+            match rebuild(&manager, &state, name, node).await {
+                Ok(false) => continue,
+                Ok(true) => tracing::warn!(resource = name, "replacing the copy on {node}, which is offline"),
+                Err(error) => tracing::warn!(resource = name, "cannot rebuild the copy on {node}: {error}"),
+            }
+            attempts.insert((*name).to_owned(), Instant::now());
+        }
+        tokio::select! {
+            result = states.changed() => if result.is_err() { return },
+            result = leadership.changed() => if result.is_err() { return },
+            () = sleep(POLL_INTERVAL), if !lost.is_empty() => {}
+        }
+    }
+}
+
+/// Each volume with `rebuild-after`, an offline node that has a copy of it, and that time.
+fn lost_copies(state: &ClusterState) -> Vec<(&str, &str, Duration)> {
+    let mut lost = Vec::new();
+    for (name, volume) in &state.catalog().volumes {
+        let Some(limit) = volume.rebuild_after_seconds.map(Duration::from_secs) else { continue };
+        let nodes = volume.copies.keys().filter(|node| !catalog::is_online(state, node));
+        lost.extend(nodes.map(|node| (name.as_str(), node.as_str(), limit)));
+    }
+    lost
+}
+
+/// Plans the replacement of a copy. Returns false if the volume is busy with another change of its copies.
+async fn rebuild(manager: &Arc<Manager>, state: &ClusterState, name: &str, node: &str) -> Result<bool, CatalogError> {
+    if state.catalog().volume(name)?.operation.is_some() || catalog::is_leaving(state, name, node) {
+        return Ok(false);
+    }
+    let mut hosts = catalog::copy_set(state, name).into_iter().flat_map(|set| set.hosts.values());
+    if let Some(replacement) = hosts.find_map(|host| host.replaced_by.as_deref()) {
+        // If the replacement itself is lost, a later attempt chooses another node.
+        if replacement == node {
+            manager.update_catalog(|edit| catalog::plan_remove_copy(edit, name, node)).await?;
+        }
+        return Ok(replacement == node);
+    }
+    let offers = replacement_offers(manager, state, name, node).await?;
+    let plan = |edit: &mut Edit<'_>| {
+        if catalog::is_online(edit.state, node) {
+            return Ok(false);
+        }
+        let request = catalog::choose_replacement(edit, name, node, &offers)?;
+        catalog::plan_add_copy(edit, name, &request, &offers).map(|_| true)
+    };
+    manager.update_catalog(plan).await
+}
