@@ -50,6 +50,7 @@ pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
         };
         config.lint(None, &supported_limits()).iter().for_each(|lint| remark!("{lint}"));
         name_devices(&config, &mut importer);
+        multi_copy_notes(&config).iter().for_each(|note| remark!("{note}"));
         hosts.extend(config.hosts());
         volumes += &config.dump(&node(common)?);
     }
@@ -135,6 +136,21 @@ fn name_devices(config: &Config, importer: &mut Importer) {
             });
         }
     }
+}
+
+/// Says how each resource with more than two hosts, or with `quorum`, gets its first Primary, or why it cannot run.
+fn multi_copy_notes(config: &Config) -> Vec<String> {
+    let note = |name: &String| {
+        let resource = config.hosts().iter().find_map(|(host, _)| config.resolve(name, host).ok())?;
+        let place = format!("{}:{}", resource.defined_at.0, resource.defined_at.1);
+        resource.is_multi_copy().then(|| match config.copy_set(name) {
+            Ok(_) => format!(
+                "{place}: warning: {name} needs shimai's cluster manager on all its hosts; run `shimai primary --force {name}` on a node with current data, and then `shimai invalidate {name}` on each other node with a disk"
+            ),
+            Err(why) => format!("{place}: warning: {name} cannot run as it is: {why}"),
+        })
+    };
+    config.resources().iter().filter_map(|resource| note(&resource.name)).collect()
 }
 
 /// Writes a new file with mode 0600, because it may contain secrets. Never overwrites a file, which could be the input.

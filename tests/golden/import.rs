@@ -126,6 +126,20 @@ fn the_resource_that_is_written_is_the_one_that_was_read() {
 }
 
 #[test]
+fn resource_with_three_hosts_gets_a_note_on_how_to_start_it_or_why_it_cannot_run() {
+    for (protocol, expected) in [("C", "run `shimai primary --force r0`"), ("B", "r0 cannot run as it is")] {
+        let host = |id| format!("on n{id} {{ node-id {id}; address 192.0.2.{}:7789; }}\n", id + 1);
+        let text = format!(
+            "resource r0 {{ device minor 0; disk /dev/vdb; meta-disk internal; net {{ protocol {protocol}; }}\n{}\
+             connection-mesh {{ hosts n0 n1 n2; }} }}",
+            [0, 1, 2].map(host).concat()
+        );
+        let (_, remarks, _) = import("", &text);
+        assert!(remarks.contains(expected), "{remarks}");
+    }
+}
+
+#[test]
 fn half_a_configuration_is_not_written() {
     for (files, extra_file, why) in
         [("web.txt", "", "no resource provides /dev/drbd0"), ("setup.txt", "resource a { protocol C;", "own:1")]

@@ -14,7 +14,7 @@ pub struct Demo {
     /// How long the load runs before and after the crash
     #[arg(long, value_name = "SECONDS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub seconds: u64,
-    /// Demonstrate a cluster instead: two nodes, an arbiter, and a drill that injects each failure once
+    /// Demonstrate a cluster instead: three nodes with a copy each, and a drill that injects each failure once
     #[arg(long)]
     pub cluster: bool,
     /// Add a deliberate flaw to the cluster, to show that the drill finds it

@@ -23,7 +23,7 @@ pub(in crate::cli) enum Fault {
     DropIncoming,
     /// Packets from the node to the other members are dropped.
     DropOutgoing,
-    /// The two data nodes cannot reach each other.
+    /// The serving node and another node with a copy cannot reach each other.
     Partition,
     /// The backing disk is gone.
     LoseDisk,
@@ -95,7 +95,7 @@ pub(super) enum FaultTarget {
     Secondary,
     /// A member that only votes.
     Arbiter,
-    /// Both nodes with the data.
+    /// The serving node and another node with a copy.
     Nodes,
     /// The named service, on the node where it runs.
     Service(String),

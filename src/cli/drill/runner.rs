@@ -69,8 +69,14 @@ impl ScenarioRunner<'_> {
         let (serving, victim) = match self.select_victim(&scenario.part) {
             Ok(both) if scenario.fault.keeps_daemon_reachable() || self.admin.can_query_without(&both.1) => both,
             Ok((_, victim)) => {
-                result.observed =
-                    format!("the drill is running on {victim}, the target of this fault; start it on the arbiter");
+                result.observed = match self.topology.arbiters.is_empty() {
+                    true => format!(
+                        "the drill is running on {victim}, the target of this fault; start it on another member"
+                    ),
+                    false => {
+                        format!("the drill is running on {victim}, the target of this fault; start it on the arbiter")
+                    }
+                };
                 return (result, Ok(()));
             }
             Err(error) => {
@@ -122,9 +128,11 @@ impl ScenarioRunner<'_> {
         Ok((serving, victim))
     }
 
-    /// Returns a node other than `node` that has a copy of the volume.
+    /// Returns a node other than `node` that has a copy of the volume. It avoids the node that runs the drill, which
+    /// could not watch its own failure.
     fn other_data_node(&self, node: &str) -> anyhow::Result<String> {
-        self.baseline.in_sync_nodes.iter().find(|name| *name != node).cloned().context("there is no other copy")
+        let others = self.baseline.in_sync_nodes.iter().filter(|name| *name != node);
+        others.min_by_key(|name| !self.admin.can_query_without(name)).cloned().context("there is no other copy")
     }
 
     fn capture_state(&self) -> anyhow::Result<StateBeforeFault> {

@@ -1,4 +1,4 @@
-//! `shimai demo --cluster`: starts two nodes and an arbiter with a volume, and a virtual IP and web server that follow
+//! `shimai demo --cluster`: starts three nodes with a copy of a volume each, and a virtual IP and web server that follow
 //! the Primary. A drill then fails each part in turn while clients use them.
 //!
 //! See `cluster` for the nodes and their faults, `network` for the links, `scripts` for the agents, `page` for the web
@@ -22,7 +22,7 @@ use crate::cli::client::collect_responses;
 use crate::cli::drill::{self, AdminClient, DrillContext, SharedOptions, run_on_member};
 use crate::cli::storage;
 use crate::cluster::catalog::{NewVolume, SnapshotCommand, StorageCommand, VolumeCommand};
-use nodes::{ARBITER, DemoCluster, NODES};
+use nodes::{DemoCluster, NODES};
 
 /// How long the cluster may take to come up.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -49,8 +49,13 @@ pub enum Flaw {
 
 /// Runs the demonstration.
 pub(super) fn demo(shared_options: &SharedOptions, flaw: Option<Flaw>) -> anyhow::Result<u8> {
-    let mut timeline = DemoLog::begin("shimai demo: two nodes and an arbiter, under a series of faults");
-    let mut cluster = DemoCluster::new(flaw)?;
+    // Three nodes need no arbiter, so the third member is one only if `--only` asks for that scenario.
+    let has_arbiter = shared_options.only.iter().any(|word| word.contains("arbiter"));
+    let mut timeline = DemoLog::begin(match has_arbiter {
+        true => "shimai demo: two nodes and an arbiter, under a series of faults",
+        false => "shimai demo: three nodes with a copy each, under a series of faults",
+    });
+    let mut cluster = DemoCluster::new(flaw, has_arbiter)?;
     match run_demo(&mut cluster, &mut timeline, shared_options, flaw) {
         Ok(true) => Ok(0),
         Ok(false) => Ok(EXIT_FAILED),
@@ -72,7 +77,7 @@ fn run_demo(
     create_volume(cluster, timeline)?;
     configure_services(cluster, timeline, flaw)?;
     let (admin, clients) = (AdminClient(cluster.members()), cluster.clients()?);
-    let (topology, scenarios) = retry_until_ok("all services are running, and both copies are in sync", || {
+    let (topology, scenarios) = retry_until_ok("all services are running, and all copies are in sync", || {
         let prepared = drill::prepare(&admin, &*cluster, None, shared_options)?;
         drill::check(&admin, &prepared.0).map(|()| prepared)
     })?;
@@ -106,7 +111,9 @@ fn create_cluster(cluster: &mut DemoCluster, timeline: &mut DemoLog) -> anyhow::
         let address = cluster.address(index).to_string();
         let arguments = match index {
             0 => vec!["cluster", "init", "demo", "--address", &address],
-            ARBITER => vec!["cluster", "join", &token, "--arbiter", "--address", &address],
+            _ if index == cluster.data_nodes.len() => {
+                vec!["cluster", "join", &token, "--arbiter", "--address", &address]
+            }
             _ => vec!["cluster", "join", &token, "--address", &address],
         };
         run_on_member(member, &arguments, COMMAND_TIMEOUT)?;
@@ -114,7 +121,10 @@ fn create_cluster(cluster: &mut DemoCluster, timeline: &mut DemoLog) -> anyhow::
             token = run_on_member(first, &["cluster", "token"], COMMAND_TIMEOUT)?;
         }
     }
-    timeline.success("nodes", &format!("form a cluster; {carol} is the arbiter and has no disk"));
+    match cluster.data_nodes.contains(&carol) {
+        true => timeline.success("nodes", "form a cluster; three nodes need no arbiter"),
+        false => timeline.success("nodes", &format!("form a cluster; {carol} is the arbiter and has no disk")),
+    }
     Ok(())
 }
 
@@ -123,26 +133,26 @@ fn create_volume(cluster: &DemoCluster, timeline: &mut DemoLog) -> anyhow::Resul
     let members = cluster.members();
     let Some(first) = members.first() else { bail!("no daemon is running") };
     let run = |command| collect_responses(&first.socket, storage::request(&command), STARTUP_TIMEOUT).map(drop);
-    let [alice, bob, _] = NODES;
-    retry_until_ok("both nodes are online", || {
+    let ([alice, ..], nodes) = (NODES, cluster.data_nodes.join(" "));
+    retry_until_ok("all nodes are online", || {
         let status = run_on_member(first, &["cluster", "status"], COMMAND_TIMEOUT)?;
-        if status.contains(&["Online: [", alice, bob, "]"].join(" ")) { Ok(()) } else { bail!(status) }
+        if status.contains(&["Online: [", &nodes, "]"].join(" ")) { Ok(()) } else { bail!(status) }
     })?;
     let mut volume = NewVolume::default();
-    volume.name = RESOURCE.into();
+    (volume.name, volume.copies) = (RESOURCE.into(), Some(cluster.data_nodes.len()));
     volume.options = VOLUME_OPTIONS.map(|(name, value)| (name.into(), value.into())).into();
     run(StorageCommand::Volume(VolumeCommand::Create { volume, size: VOLUME_BYTES }))?;
-    timeline
-        .success("volume", &format!("`shimai volume create` has made {RESOURCE}, with copies on {alice} and {bob}"));
+    let (hosts, peers) = (cluster.data_nodes.join(", "), cluster.data_nodes[1..].join(", "));
+    timeline.success("volume", &format!("`shimai volume create` has made {RESOURCE}, with copies on {hosts}"));
     if !cluster.is_primary(0)? {
         let clone = format!("{RESOURCE}-clone");
         let words = ["resource", "move", &clone, alice, "--promoted", "--wait"];
         retry_until_ok("the volume is served", || run_on_member(first, &words, COMMAND_TIMEOUT))?;
     }
-    timeline.success("alice", &format!("serves the volume {RESOURCE}, which is replicated to {}", NODES[1]));
-    retry_until_ok("both copies are in sync", || {
+    timeline.success("alice", &format!("serves the volume {RESOURCE}, which is replicated to {peers}"));
+    retry_until_ok("all copies are in sync", || {
         let status = run_on_member(first, &["cluster", "status"], COMMAND_TIMEOUT)?;
-        if status.contains(&["up to date on [", alice, bob, "]"].join(" ")) { Ok(()) } else { bail!(status) }
+        if status.contains(&["up to date on [", &nodes, "]"].join(" ")) { Ok(()) } else { bail!(status) }
     })?;
     run(StorageCommand::Snapshot(SnapshotCommand::Create { volume: RESOURCE.into(), name: SNAPSHOT.into() }))?;
     timeline.success("volume", &format!("`shimai snapshot create` has saved it as {RESOURCE}@{SNAPSHOT}"));
@@ -172,8 +182,8 @@ fn configure_services(cluster: &mut DemoCluster, timeline: &mut DemoLog, flaw: O
     types("resource create page ocf:demo:page op monitor interval=2s")?;
     constraints_for("page")?;
     timeline.info("page", "so does a web server, which reads its page from the volume");
-    types("stonith create power fence_demo pcmk_host_list=alice,bob")?;
-    timeline.info("power", "a simulated power switch can fence alice and bob");
+    types(&["stonith create power fence_demo pcmk_host_list=", &cluster.data_nodes.join(",")].concat())?;
+    timeline.info("power", "a simulated power switch can fence each node");
     Ok(())
 }
 

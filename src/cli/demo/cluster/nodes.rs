@@ -1,4 +1,4 @@
-//! Two nodes and an arbiter on one machine, with fault injection.
+//! Three cluster members on one machine, with fault injection.
 //!
 //! With permission to create network namespaces, each gets its own link, and the service gets a virtual IP. Otherwise
 //! the three share the loopback interface, and network faults are unavailable.
@@ -23,9 +23,8 @@ use crate::cli::drill::{ClientSpec, Fault, FaultInjector, MemberSocket};
 use crate::control::{Request, Response, Verb};
 use crate::io::random::random_u64;
 
-/// The node names by index. The last one is the arbiter.
+/// The members' names by index.
 pub(super) const NODES: [&str; 3] = ["alice", "bob", "carol"];
-pub(super) const ARBITER: usize = 2;
 /// The last octet of the service's virtual IP.
 const SERVICE_HOST: u8 = 100;
 const NBD_PORT: u16 = 10809;
@@ -39,8 +38,10 @@ enum NetworkMode {
     Loopback([u8; 3], String),
 }
 
-/// The demo cluster: two nodes and an arbiter.
+/// The demo cluster: three nodes, or two nodes and an arbiter.
 pub(super) struct DemoCluster {
+    /// The members that have a copy and run services. They are the first of [`NODES`].
+    pub(super) data_nodes: &'static [&'static str],
     directory: PathBuf,
     network_mode: NetworkMode,
     cleanup: Cleanup,
@@ -54,7 +55,7 @@ pub(super) struct DemoCluster {
 
 impl DemoCluster {
     /// Creates the directories, agents and network.
-    pub(super) fn new(flaw: Option<Flaw>) -> anyhow::Result<Self> {
+    pub(super) fn new(flaw: Option<Flaw>, has_arbiter: bool) -> anyhow::Result<Self> {
         let random = random_u64().context("cannot get random bytes")?;
         let dir = std::env::temp_dir().join(format!("shimai-demo-{:08x}", random as u32));
         check_free_space(&std::env::temp_dir())?;
@@ -68,7 +69,9 @@ impl DemoCluster {
             }
         };
         let (paused, without_disk, web_server_locks) = (None, None, Vec::new());
-        let mut cluster = Self { directory: dir, network_mode, cleanup, paused, without_disk, web_server_locks };
+        let data_nodes = &NODES[..NODES.len() - usize::from(has_arbiter)];
+        let mut cluster =
+            Self { data_nodes, directory: dir, network_mode, cleanup, paused, without_disk, web_server_locks };
         cluster.create_files(flaw)?;
         Ok(cluster)
     }
@@ -77,7 +80,7 @@ impl DemoCluster {
         for (index, name) in NODES.into_iter().enumerate() {
             let node = DemoNode { directory: &self.directory, name };
             node.create_run_dir()?;
-            if index != ARBITER {
+            if index < self.data_nodes.len() {
                 self.cleanup.lock().run_dirs.push(node.run_dir());
                 let (listen, lock_file) =
                     (node.run_dir().join(page::LISTEN_FILE), node.run_dir().join(page::LOCK_FILE));
@@ -133,10 +136,10 @@ impl DemoCluster {
         let texts = match self.service_address() {
             Some(address) => [format!("nbd://{address}/{RESOURCE}"), format!("http://{address}/")],
             None => {
-                let [alice, bob] = [self.address(0), self.address(1)];
+                let addresses = || (0..self.data_nodes.len()).map(|index| self.address(index));
                 [
-                    format!("nbd://{alice}/{RESOURCE},nbd://{bob}/{RESOURCE}"),
-                    format!("http://{alice}:8080/,http://{bob}:8080/"),
+                    addresses().map(|address| format!("nbd://{address}/{RESOURCE}")).collect::<Vec<_>>().join(","),
+                    addresses().map(|address| format!("http://{address}:8080/")).collect::<Vec<_>>().join(","),
                 ]
             }
         };
@@ -273,8 +276,9 @@ impl FaultInjector for DemoCluster {
                 }
             }
             Fault::Partition => {
-                self.network()?.drop_packets(0, 1)?;
-                self.network()?.drop_packets(1, 0)?;
+                let other = usize::from(index == 0);
+                self.network()?.drop_packets(index, other)?;
+                self.network()?.drop_packets(other, index)?;
             }
             Fault::LoseDisk => {
                 self.without_disk = Some(index);
