@@ -14,6 +14,8 @@ mod agents;
 mod alerts;
 mod commands;
 mod copies;
+mod copy_commands;
+mod copy_database;
 mod copy_lab;
 #[path = "../crash_rig/mod.rs"]
 #[allow(dead_code, reason = "the kernel torture test uses the rest")]

@@ -19,10 +19,10 @@ const VOLUME_BYTES: u32 = 4 << 20;
 const CLIENT: usize = 2;
 
 /// An XFS file system with reflinks, on a loop device. Create it before the daemons that use it.
-struct Xfs(TempDir);
+pub(crate) struct Xfs(TempDir);
 
 impl Xfs {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let xfs = Self(tempfile::tempdir().unwrap());
         let image = xfs.0.path().join("image");
         make_sparse(&image, 320 << 20);
@@ -32,7 +32,7 @@ impl Xfs {
         xfs
     }
 
-    fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         self.0.path().join("mounted")
     }
 }

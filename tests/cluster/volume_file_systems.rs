@@ -6,13 +6,13 @@ use crate::harness::tools::{assert_root, find};
 use crate::harness::wait::{LONG, until};
 use crate::machine::Machine;
 use crate::network::Network;
-use crate::volume_lab::NAMES;
+use crate::volume_lab::{ALL_NAMES, NAMES};
 use std::fs;
 use tempfile::TempDir;
 
 const GUIDE: &str = include_str!("../../docs/guide/volumes.md");
 
-/// Three machines that form a cluster.
+/// Three or more machines that form a cluster.
 pub(crate) struct Machines {
     machines: Vec<Machine>,
     network: Network,
@@ -21,20 +21,24 @@ pub(crate) struct Machines {
 
 impl Machines {
     pub(crate) fn new() -> Self {
+        Self::with_count(NAMES.len())
+    }
+
+    pub(crate) fn with_count(count: usize) -> Self {
         assert_root();
         ["nbdfuse", "losetup"].into_iter().for_each(|program| drop(find(program)));
-        let network = Network::new(3);
+        let network = Network::new(count);
         let dir = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().unwrap();
         let boot = |(name, namespace): (&'static str, &String)| {
             fs::create_dir_all(dir.path().join(name).join("disks")).unwrap();
             fs::write(dir.path().join(name).join("drbd.conf"), "").unwrap();
             Machine::boot(name, namespace, dir.path().join(name))
         };
-        let machines = NAMES.into_iter().zip(&network.namespaces).map(boot).collect();
+        let machines = ALL_NAMES.into_iter().zip(&network.namespaces).map(boot).collect();
         let cluster = Self { machines, network, dir };
         cluster.sh(0, &format!("shimai cluster init lab --address {}", address(0)));
         cluster.sh(0, "shimai resource op defaults timeout=2min");
-        for side in 1..3 {
+        for side in 1..count {
             let token = cluster.sh(0, "shimai cluster token");
             cluster.sh(side, &format!("echo {} | shimai cluster join --address {}", token.trim(), address(side)));
         }
@@ -43,13 +47,14 @@ impl Machines {
     }
 
     fn wait_for_members(&self) {
-        (0..3).for_each(|side| self.wait(side, "shimai status | grep 'Online: . alpha bravo charlie'"));
+        let names = ALL_NAMES[..self.machines.len()].join(" ");
+        (0..self.machines.len()).for_each(|side| self.wait(side, &format!("shimai status | grep 'Online: . {names}'")));
     }
 
     pub(crate) fn try_sh(&self, side: usize, script: &str) -> Result<String, String> {
         let result = self.machines[side].run(&format!("set -e\n{script}"), &[]);
         let output = String::from_utf8_lossy(&result.stdout).into_owned();
-        if result.status.success() { Ok(output) } else { Err(format!("{}: {script}: {result:?}", NAMES[side])) }
+        if result.status.success() { Ok(output) } else { Err(format!("{}: {script}: {result:?}", ALL_NAMES[side])) }
     }
 
     pub(crate) fn sh(&self, side: usize, script: &str) -> String {
@@ -64,7 +69,7 @@ impl Machines {
     pub(crate) fn mounted(&self) -> usize {
         self.wait(2, "shimai volume show data --json | grep '\"state\": *\"ready\"'");
         let is_mounted = |side: &usize| self.try_sh(*side, "findmnt /srv/data && touch /srv/data/probe").is_ok();
-        until("the volume is mounted", LONG, || (0..3).find(is_mounted).ok_or("not yet"))
+        until("the volume is mounted", LONG, || (0..self.machines.len()).find(is_mounted).ok_or("not yet"))
     }
 
     /// Returns the size of the file system on `/srv/data`, in MiB.

@@ -1,4 +1,4 @@
-//! A test cluster of three nodes with empty configuration files, for volumes that the cluster's catalog defines.
+//! A test cluster of three or more nodes with empty configuration files, for volumes that the cluster's catalog defines.
 
 use crate::harness::Node;
 use crate::harness::cluster::{is_idle, is_in_sync};
@@ -24,14 +24,17 @@ use tempfile::TempDir;
 /// The names of the nodes, by side.
 pub(crate) const NAMES: [&str; 3] = ["alpha", "bravo", "charlie"];
 
+/// The names of the nodes of a larger cluster, by side.
+pub(crate) const ALL_NAMES: [&str; 5] = ["alpha", "bravo", "charlie", "delta", "echo"];
+
 /// The number of bytes that `fill` writes.
 const FILL_BYTES: u32 = 1 << 20;
 
-/// Three real daemons that form a cluster without any resource.
+/// Real daemons that form a cluster without any resource.
 pub(crate) struct VolumeLab {
-    pub(crate) nodes: [Node; 3],
+    pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
-    is_running: [bool; 3],
+    is_running: Vec<bool>,
     /// Declared last, so that the files are removed after the daemons have stopped.
     dir: TempDir,
 }
@@ -44,22 +47,31 @@ impl VolumeLab {
 
     /// Like `new`, with `SHIMAI_CRASH_POINT` set for every daemon.
     pub(crate) fn with_crash_point(crash_point: Option<&str>) -> Self {
+        Self::build(NAMES.len(), crash_point)
+    }
+
+    /// Like `new`, with up to five nodes.
+    pub(crate) fn with_nodes(count: usize) -> Self {
+        Self::build(count, None)
+    }
+
+    fn build(count: usize, crash_point: Option<&str>) -> Self {
         assert_root();
-        let network = Network::new(3);
+        let network = Network::new(count);
         let dir = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("there is room for a directory");
-        let nodes = [0, 1, 2].map(|side| {
-            let (name, namespace) = (NAMES[side], network.namespaces[side].clone());
+        let nodes = (0..count).map(|side| {
+            let (name, namespace) = (ALL_NAMES[side], network.namespaces[side].clone());
             let node = Node::new(name, namespace, dir.path().join(name), (Vec::new(), Vec::new()));
             fs::write(node.config(), "").expect("the directory is writable");
             node
         });
-        let mut lab = Self { nodes, network, is_running: [false; 3], dir };
-        (0..3).for_each(|side| lab.start(side, crash_point));
+        let mut lab = Self { nodes: nodes.collect(), network, is_running: vec![false; count], dir };
+        (0..count).for_each(|side| lab.start(side, crash_point));
         lab.ok(0, &format!("cluster init lab --address {}", address(0)));
-        (1..3).for_each(|side| lab.join(side, &lab.ok(0, "cluster token")));
+        (1..count).for_each(|side| lab.join(side, &lab.ok(0, "cluster token")));
         lab.wait_for_members();
         // A member is online before it has a vote, and until then the loss of another member ends the quorum.
-        lab.wait_for_output(0, "quorum status", "3 of 3");
+        lab.wait_for_output(0, "quorum status", &format!("{count} of {count}"));
         lab
     }
 
@@ -70,7 +82,7 @@ impl VolumeLab {
 
     /// Waits until all running nodes have quorum and see each other online.
     pub(crate) fn wait_for_members(&self) {
-        let names: Vec<&str> = self.running().map(|side| NAMES[side]).collect();
+        let names: Vec<&str> = self.running().map(|side| ALL_NAMES[side]).collect();
         for side in self.running() {
             self.wait_for_output(side, "status", &format!("Online: [ {} ]", names.join(" ")));
         }
@@ -93,13 +105,13 @@ impl VolumeLab {
     /// Runs `shimai`, asserts that it fails, and returns its standard error.
     pub(crate) fn refused(&self, side: usize, line: &str) -> String {
         let result = self.nodes[side].shimai(&line.split(' ').collect::<Vec<_>>());
-        assert!(result.exit.is_some_and(|exit| exit != 0), "{}: shimai {line}: {result:?}", NAMES[side]);
+        assert!(result.exit.is_some_and(|exit| exit != 0), "{}: shimai {line}: {result:?}", ALL_NAMES[side]);
         result.err
     }
 
     /// Repeats a `shimai` command until its output or error message contains `expected`.
     pub(crate) fn wait_for_output(&self, side: usize, line: &str, expected: &str) {
-        until(&format!("`{line}` on {} prints {expected:?}", NAMES[side]), WAIT_TIMEOUT, || {
+        until(&format!("`{line}` on {} prints {expected:?}", ALL_NAMES[side]), WAIT_TIMEOUT, || {
             let result = self.nodes[side].shimai(&line.split(' ').collect::<Vec<_>>());
             let text = result.out + &result.err;
             if text.contains(expected) { Ok(()) } else { Err(text) }
@@ -108,7 +120,7 @@ impl VolumeLab {
 
     /// Kills a node's daemon, or reaps one that has died.
     pub(crate) fn kill(&mut self, side: usize) {
-        println!("{} is killed", NAMES[side]);
+        println!("{} is killed", ALL_NAMES[side]);
         self.nodes[side].kill9();
         self.is_running[side] = false;
     }
@@ -128,7 +140,7 @@ impl VolumeLab {
     }
 
     fn running(&self) -> impl Iterator<Item = usize> {
-        (0..3).filter(|side| self.is_running[*side])
+        (0..self.nodes.len()).filter(|side| self.is_running[*side])
     }
 
     /// Returns the status of a resource on a node, or why there is none.
@@ -138,7 +150,7 @@ impl VolumeLab {
                 Response::Status(mut resources) => resources.pop(),
                 _ => None,
             });
-        found.ok_or_else(|| format!("{volume} is not up on {}", NAMES[side]))
+        found.ok_or_else(|| format!("{volume} is not up on {}", ALL_NAMES[side]))
     }
 
     /// Waits until a node serves the volume, and returns it.
@@ -147,7 +159,7 @@ impl VolumeLab {
         until(&format!("a node serves {volume}"), WAIT_TIMEOUT, || self.running().find(serves).ok_or("none does"))
     }
 
-    fn socket(&self, side: usize, export: &str) -> PathBuf {
+    pub(crate) fn socket(&self, side: usize, export: &str) -> PathBuf {
         let volume = export.split('@').next().unwrap_or(export);
         self.nodes[side].run_dir().join(format!("{volume}.nbd"))
     }
@@ -159,7 +171,7 @@ impl VolumeLab {
 
     /// Opens an export on a node, and waits until the node has it.
     pub(crate) fn open(&self, side: usize, export: &str) -> Nbd {
-        until(&format!("{} exports {export}", NAMES[side]), WAIT_TIMEOUT, || {
+        until(&format!("{} exports {export}", ALL_NAMES[side]), WAIT_TIMEOUT, || {
             Nbd::open(&self.socket(side, export), export)
         })
     }
@@ -198,9 +210,9 @@ impl VolumeLab {
             stream.write_all(&encode(&request))?;
             BufReader::new(stream).split(b'\n').next().unwrap_or_else(|| Err(std::io::ErrorKind::UnexpectedEof.into()))
         };
-        match decode_response(&send().map_err(|error| format!("{}: {error}", NAMES[side]))?) {
+        match decode_response(&send().map_err(|error| format!("{}: {error}", ALL_NAMES[side]))?) {
             Ok(Response::Text(text)) => serde_json::from_str(&text).map_err(|error| format!("{error}: {text}")),
-            other => Err(format!("{}: {other:?}", NAMES[side])),
+            other => Err(format!("{}: {other:?}", ALL_NAMES[side])),
         }
     }
 
@@ -221,15 +233,15 @@ impl VolumeLab {
         for side in self.running() {
             let view = self.view(side)?;
             if view["pending-removals"] != 0 || items(&view["volumes"]).any(|volume| volume["state"] != "ready") {
-                return Err(format!("{}: {view}", NAMES[side]));
+                return Err(format!("{}: {view}", ALL_NAMES[side]));
             }
             names.push(items(&view["volumes"]).map(|volume| volume["name"].clone()).collect::<Vec<_>>());
             for volume in
-                items(&view["volumes"]).filter(|it| items(&it["copies"]).any(|copy| copy["node"] == NAMES[side]))
+                items(&view["volumes"]).filter(|it| items(&it["copies"]).any(|copy| copy["node"] == ALL_NAMES[side]))
             {
                 let status = self.status(side, volume["name"].as_str().unwrap_or_default())?;
                 if !is_in_sync(&status) || !is_idle(&status) || volume["size"] != status.volumes[0].size_sectors * 512 {
-                    return Err(format!("{}: {} {}", NAMES[side], status.name, summary(&status)));
+                    return Err(format!("{}: {} {}", ALL_NAMES[side], status.name, summary(&status)));
                 }
             }
         }
@@ -242,11 +254,14 @@ impl VolumeLab {
         items(&volume["copies"]).map(|copy| copy["path"].as_str().expect("it is text").into()).collect()
     }
 
-    /// Asserts that the files of both copies hold the same data. Clients must have stopped writing.
+    /// Asserts that the files of all copies hold the same data. Clients must have stopped writing.
     pub(crate) fn assert_copies_equal(&self, name: &str) {
         let bytes = self.volume(name).and_then(|volume| volume["size"].as_u64()).expect("the volume exists");
-        let [one, other] = &self.copies(name)[..] else { panic!("{name} does not have two copies") };
-        assert_eq!(first_difference(one, other, bytes), None);
+        let copies = self.copies(name);
+        assert!(copies.len() >= 2, "{name} does not have two copies");
+        for other in &copies[1..] {
+            assert_eq!(first_difference(&copies[0], other, bytes), None);
+        }
     }
 
     /// Returns the directory of a node's pool `default`.

@@ -55,6 +55,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/backup.md", 3),
     ("docs/guide/clients.md", 7),
     ("docs/guide/cluster.md", 11),
+    ("docs/guide/copies.md", 6),
     ("docs/guide/examples.md", 7),
     ("docs/guide/fencing.md", 5),
     ("docs/guide/migration.md", 1),

@@ -11,6 +11,9 @@ use crate::run::{Scope, with_defaults};
 use crate::steps::{cargo_release, output};
 use crate::tiers::{SKIP_DEVICES, SKIP_UNITS, SKIP_WORKLOADS};
 
+/// This test takes about two minutes beside others. `full cluster` runs it.
+const SKIP_COPY_DATABASE: &str = "--skip=copy_database::";
+
 /// A test target with a smoke set.
 pub(crate) struct Suite {
     pub(crate) target: &'static str,
@@ -62,7 +65,7 @@ pub(crate) const INTEROP: Suite = Suite {
 /// These tests wait most of the time, so more of them run at once than there are cores.
 pub(crate) const CLUSTER: Suite = Suite {
     target: "cluster",
-    arguments: &[SKIP_UNITS, SKIP_WORKLOADS, SKIP_DEVICES],
+    arguments: &[SKIP_UNITS, SKIP_WORKLOADS, SKIP_DEVICES, SKIP_COPY_DATABASE],
     environment: &[("RUST_TEST_THREADS", "6")],
     smoke: &[
         "copies::three_copies_fail_over_and_an_absent_copy_returns_by_its_bitmap",

@@ -1,0 +1,70 @@
+//! Runs the commands of `docs/guide/copies.md` while PostgreSQL commits rows on the volume.
+
+use crate::doc_cluster::{commands, section};
+use crate::harness::tools::find;
+use crate::harness::wait::{LONG, until};
+use crate::pause;
+use crate::volume_file_systems::Machines;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+const GUIDE: &str = include_str!("../../docs/guide/copies.md");
+const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
+const MACHINES: usize = 5;
+
+/// Runs a query on the machine that has the server.
+fn query(cluster: &Machines, query: &str) -> Result<String, &'static str> {
+    let command = format!("cd /; test -e /srv/data/main; runuser -u postgres -- psql -XAtq -c '{query}'");
+    (0..MACHINES).find_map(|side| cluster.try_sh(side, &command).ok()).ok_or("no server replies")
+}
+
+/// Stops the client thread, also if the test fails.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn postgresql_keeps_every_row_through_add_replace_remove_and_a_change_of_site() {
+    find("psql");
+    let cluster = Machines::with_count(MACHINES);
+    for line in commands(section(GUIDE, "Create a volume")) {
+        cluster.sh(0, &line.replace("10G", "64M --nodes alpha,bravo,charlie c-min-rate=0 resync-rate=100M"));
+    }
+    let initdb = format!("runuser -u postgres -- {PROGRAMS}/initdb --no-sync --wal-segsize 1 -D /srv/data/main");
+    cluster
+        .sh(cluster.mounted(), &format!("install -d -o postgres -m 700 /srv/data/main; {initdb}; sync -f /srv/data"));
+    let server = format!("pgsql pgdata=/srv/data/main pgctl={PROGRAMS}/pg_ctl op start timeout=5min --with data-mount");
+    cluster.sh(0, &format!("shimai resource create server {server}"));
+    until("the table is created", LONG, || query(&cluster, "CREATE TABLE IF NOT EXISTS t (n int)"));
+
+    let (is_stopping, committed) = (AtomicBool::new(false), Mutex::new(Vec::new()));
+    std::thread::scope(|scope| {
+        let _stop = StopOnDrop(&is_stopping);
+        scope.spawn(|| {
+            for number in (1_u32..).take_while(|_| !is_stopping.load(Ordering::Relaxed)) {
+                if query(&cluster, &format!("INSERT INTO t VALUES ({number})")).is_ok() {
+                    committed.lock().unwrap().push(number.to_string());
+                }
+                pause(Duration::from_millis(200));
+            }
+        });
+        let titles = ["Add, replace", "Lost nodes", "Asynchronous copies", "Change the site", "Diskless hosts"];
+        for line in titles.into_iter().flat_map(|title| commands(section(GUIDE, title))) {
+            println!("{line}\n{}", cluster.sh(0, &line));
+            if line.contains("move-site data echo") {
+                assert_eq!(cluster.mounted(), 4);
+            }
+            let goal = committed.lock().unwrap().len() + 2;
+            until("rows are committed", LONG, || (committed.lock().unwrap().len() >= goal).then_some(()).ok_or(&line));
+        }
+    });
+    let rows = until("the database replies", LONG, || query(&cluster, "SELECT n FROM t"));
+    let mut lost = committed.into_inner().unwrap();
+    lost.retain(|number| !rows.lines().any(|row| row == number));
+    assert!(lost.is_empty(), "these rows were committed, and are lost: {lost:?}");
+}
