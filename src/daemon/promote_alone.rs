@@ -10,30 +10,56 @@ use std::sync::Arc;
 use super::error::RequestError;
 use super::member::{self, MemberFile, cluster_error};
 use super::node::Node;
-use super::operate;
 use super::server::ReplySink;
+use super::{operate, volumes};
+use crate::cluster::state::ClusterState;
+use crate::config::Resource;
 use crate::manager::Manager;
 use crate::replica::event::Command;
 
 /// Returns the warning that heads every status while a resource is promoted outside the cluster.
 pub(super) fn warning(node: &Node) -> Option<String> {
     let alone = MemberFile::read(node).ok().map(|member_file| member_file.alone).filter(|alone| !alone.is_empty())?;
-    Some(format!(
+    let warning = format!(
         "WARNING: {} was promoted on this node outside the cluster: another node could serve it too, and no \
          service is managed. Run `shimai cluster resume` to rejoin",
         alone.join(", ")
-    ))
+    );
+    let outdated = alone.iter().filter_map(|name| {
+        let command = volumes::stopped_for(node, name)?;
+        Some(format!(
+            "WARNING: {name} has the data from before a `shimai {command}` whose outcome this node does not know; if the cluster has completed it, copy out what you write before you run `shimai cluster resume`"
+        ))
+    });
+    Some([warning].into_iter().chain(outdated).collect::<Vec<_>>().join("\n"))
+}
+
+/// Refuses a catalog volume whose definition names a disk that the log has since made a snapshot, or discarded.
+fn check_disk_is_current(state: &ClusterState, node: &str, resource: &Resource) -> Result<(), RequestError> {
+    let (catalog, name) = (state.catalog(), &resource.name);
+    let Some(path) = resource.volumes.first().and_then(|volume| volume.disk.as_ref()) else { return Ok(()) };
+    let snapshots = catalog.volumes.get(name).into_iter().flat_map(|volume| volume.snapshots.values());
+    let saved = snapshots.filter_map(|snapshot| Some(&snapshot.parts.get(node)?.disk));
+    let discarded = catalog.tombstones.values().filter(|it| it.node == node).map(|it| &it.disk);
+    if saved.chain(discarded).any(|disk| disk.path == *path) {
+        let message = format!(
+            "cannot promote {name}: the cluster has rolled it back, or has replaced or removed its disk here, so {path} has old data; restore the quorum, or promote another node"
+        );
+        return Err(RequestError::Cluster { message, is_usage: false, next: Some("quorum status".into()) });
+    }
+    Ok(())
 }
 
 /// Stops the manager and force-promotes `resource` outside the cluster. `lost` lists the members that the operator
 /// confirms are off.
 pub(super) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -> Result<String, RequestError> {
     let (config, out) = (node.config_for(resource)?, ReplySink::discarding());
-    node.resolve(&config, resource)?;
+    let resolved = node.resolve(&config, resource)?;
     let manager = node.manager.read().await.clone();
     let empty = match manager {
         Some(manager) => {
             check_allowed(&manager, resource, lost)?;
+            check_disk_is_current(&manager.consensus().latest(), node.name(), &resolved)?;
             let is_empty = manager.retire().await;
             check_allowed(&manager, resource, lost)?;
             is_empty.then_some(manager)

@@ -185,3 +185,40 @@ fn volume_can_be_promoted_alone_without_quorum() {
     lab.ok(0, "cluster promote data --alone bravo charlie");
     assert_eq!(lab.size_and_fill("data"), (8 * MIB, 7));
 }
+
+#[test]
+fn node_that_missed_the_end_of_a_rollback_warns_when_it_is_promoted_alone() {
+    let mut lab = VolumeLab::with_crash_point(Some("trace"));
+    lab.ok(2, "volume create data --size 8M --nodes alpha,bravo");
+    lab.ok(2, "snapshot create data empty");
+    lab.fill("data", 7);
+    fs::write(lab.node(0).run_dir().join("crash-at"), "confirm-stopped:after").unwrap();
+    // The rollback is undone here, but alpha cannot tell that from one that has counted its confirmation.
+    lab.refused(2, "snapshot rollback data empty --yes");
+    (0..3).for_each(|side| lab.kill(side));
+    lab.start(0, None);
+    let warning = "data from before a `shimai snapshot rollback`";
+    lab.wait_for_output(0, "cluster promote data --alone bravo charlie", warning);
+    assert!(lab.ok(0, "status").contains(warning));
+    assert_eq!(lab.size_and_fill("data"), (8 * MIB, 7));
+
+    lab.ok(0, "cluster resume");
+    (1..3).for_each(|side| lab.start(side, None));
+    let marker = lab.node(0).dir.join("state/volumes/data.stopped");
+    until("alpha learns the outcome", WAIT_TIMEOUT, || if marker.exists() { Err("it has not") } else { Ok(()) });
+}
+
+#[test]
+fn disk_that_a_rollback_has_made_a_snapshot_is_not_promoted_alone() {
+    let mut lab = lab_with_volume();
+    let definition = lab.node(0).dir.join("state/volumes/data.res");
+    let old = fs::read(&definition).unwrap();
+    lab.ok(2, "snapshot create data one");
+    lab.ok(2, "snapshot rollback data one --yes");
+    lab.wait_until_idle();
+    (1..3).for_each(|side| lab.kill(side));
+    lab.wait_for_output(0, "status", "NO QUORUM");
+    // This is the state of a node that has lost its quorum between the commit and the update of the file.
+    fs::write(&definition, old).unwrap();
+    lab.wait_for_output(0, "cluster promote data --alone bravo charlie", "has old data");
+}

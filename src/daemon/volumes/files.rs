@@ -3,6 +3,7 @@
 //! ```text
 //!   NAME.res        the definition, which takes precedence over the user's configuration
 //!   NAME.disk       the id of the disk that the `drbd-minor-N.*` records describe
+//!   NAME.stopped    the command for which this node has stopped the volume, until it learns the outcome
 //!   NAME.res.kept   the last definition of a volume that has left the catalog while its disk still exists
 //! ```
 
@@ -66,6 +67,26 @@ pub(super) fn install(state_dir: &Path, name: &str, copy: &VolumeCopy, text: &st
         if has(&definition, text) { Ok(()) } else { files::replace_privately(&definition, text.as_bytes()) }
     };
     write().map_err(|error| format!("cannot write {}: {error}", definition.display()))
+}
+
+/// Records that this node is about to confirm that `command` may replace or remove the disk of its definition.
+pub(super) fn mark_stopped(state_dir: &Path, name: &str, command: &str) -> Result<(), String> {
+    let marker = path(state_dir, name, "stopped");
+    if !path(state_dir, name, "res").exists() {
+        return Ok(());
+    }
+    files::replace(&marker, command.as_bytes()).map_err(|error| format!("cannot write {}: {error}", marker.display()))
+}
+
+/// Records that the definition shows the outcome of the command for which the volume was stopped.
+pub(super) fn clear_stopped(state_dir: &Path, name: &str) -> Result<(), String> {
+    let marker = path(state_dir, name, "stopped");
+    remove(&marker).map_err(|error| format!("cannot remove {}: {error}", marker.display()))
+}
+
+/// The command that may have replaced or removed the disk of a volume's definition without this node's knowledge.
+pub(in crate::daemon) fn stopped_for(node: &Node, name: &str) -> Option<String> {
+    definition_path(node, name).and_then(|_| fs::read_to_string(path(node.state_dir(), name, "stopped")).ok())
 }
 
 /// Withdraws the definition of a volume that has no copy on this node, if there is one.

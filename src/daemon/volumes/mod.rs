@@ -22,7 +22,7 @@ use super::node::Node;
 use super::resource_locks::ResourceLocks;
 use crate::cluster::catalog::DiskId;
 
-pub(super) use files::{defined_names, definition_path};
+pub(super) use files::{defined_names, definition_path, stopped_for};
 pub(super) use reconciler::run;
 pub(super) use start::{before_start, link_tls};
 

@@ -95,7 +95,9 @@ async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) ->
                 files::install(&state_dir, &name, copy, &text)
             }
             None => files::uninstall(&state_dir, &own_name, &name, state.catalog()),
-        }
+        }?;
+        let is_stopped = volume.is_some_and(|it| it.host(&own_name).is_some() && !it.may_run_on(&own_name));
+        if is_stopped { Ok(()) } else { files::clear_stopped(&state_dir, &name) }
     })
     .await
 }

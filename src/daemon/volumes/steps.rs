@@ -72,7 +72,7 @@ pub(super) async fn perform(
             return Ok(extend(task, state, disk, size).await.map_or_else(failed, |()| StepResult::Done));
         }
         Step::InspectStoppedDisk { .. } => {
-            confirm_stopped(&task.node, &task.name).await?;
+            confirm_stopped(&task.node, state, &task.name).await?;
             return Ok(inspect(&task.node, &task.name)
                 .await
                 .map_or_else(failed, |disk| StepResult::Inspected { disk }));
@@ -83,7 +83,7 @@ pub(super) async fn perform(
             }
         }
         Step::RemoveDisk { disk } => remove(task, state, disk).await?,
-        Step::ConfirmStopped { .. } => confirm_stopped(&task.node, &task.name).await?,
+        Step::ConfirmStopped { .. } => confirm_stopped(&task.node, state, &task.name).await?,
         Step::Resize { size } => resize(&task.node, state, &task.name, size).await?,
         Step::Format { fs } => file_system::format(task, &fs).await?,
         Step::GrowFileSystem { size } => file_system::grow(task, state, size).await?,
@@ -197,9 +197,20 @@ async fn remove(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Res
 
 /// Succeeds once the scheduler has stopped the resource. The lock excludes a start that is in progress, and
 /// `before_start` refuses any later one.
-async fn confirm_stopped(node: &Node, name: &str) -> Result<(), Unfinished> {
+async fn confirm_stopped(node: &Node, state: &ClusterState, name: &str) -> Result<(), Unfinished> {
     let _guard = node.resource_locks.acquire(name, Verb::Down, &ReplySink::discarding()).await;
-    if node.find(name).is_none() { Ok(()) } else { Err(Unfinished::Waiting) }
+    if node.find(name).is_some() {
+        return Err(Unfinished::Waiting);
+    }
+    // The operation can be committed while this node is down, and `cluster promote --alone` must know that.
+    let operation = state.catalog().volumes.get(name).and_then(|volume| volume.operation.as_ref());
+    let Some(command) = operation.map(|operation| operation.kind.command()) else { return Ok(()) };
+    let (state_dir, name) = (node.state_dir().to_owned(), name.to_owned());
+    // The marker only feeds a warning, and a full disk must not keep `volume delete` from freeing space.
+    if let Err(error) = blocking(move || files::mark_stopped(&state_dir, &name, command)).await {
+        tracing::warn!("{error}");
+    }
+    Ok(())
 }
 
 /// Reads the metadata of the copy of a volume that is stopped.
