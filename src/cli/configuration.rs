@@ -9,7 +9,8 @@ use anyhow::Context;
 use super::arguments::{Common, Target};
 use super::client::{ClientError, run_manager_command};
 use crate::config::{
-    Config, ConfigError, Files, ResolveError, Resource, SupportedLimits, Unreadable, default_file, lint_foreign,
+    Config, ConfigError, Files, MemoryFiles, ResolveError, Resource, SupportedLimits, Unreadable, default_file,
+    lint_foreign,
 };
 use crate::io::{files, interfaces};
 use crate::wire::auth::Hash;
@@ -70,6 +71,17 @@ pub(super) fn load(common: &Common) -> Result<Config, u8> {
         let is_missing = errors.iter().any(ConfigError::is_unreadable_configuration);
         if is_missing { EXIT_EXECUTION } else { EXIT_CONFIGURATION }
     })
+}
+
+/// Returns the definitions of the cluster's volumes, or of the one named, each as a configuration of its own.
+pub(super) fn volume_configs(common: &Common, only: Option<&str>) -> Vec<Config> {
+    let volumes = if is_standard_input(common) { Vec::new() } else { super::storage::definitions(common, only) };
+    let parse = |(name, text): (String, String)| {
+        let file = format!("cluster-log/{name}");
+        let parsed = Config::load(&file, &MemoryFiles::single(&file, text));
+        parsed.inspect_err(|errors| errors.iter().for_each(|error| remark!("{error}"))).ok()
+    };
+    volumes.into_iter().filter_map(parse).collect()
 }
 
 fn read(common: &Common) -> Result<Config, Vec<ConfigError>> {
@@ -194,13 +206,19 @@ fn dump_files(common: &Common, only: Option<&str>, volumes: &[(String, String)])
     }))
 }
 
-/// Runs `dump-xml`: prints the whole configuration, or one resource of this node, as XML.
+/// Runs `dump-xml`: prints the whole configuration with the volumes of the cluster, or one resource of this node, as XML.
 pub(super) fn dump_xml(common: &Common, target: &Target) -> anyhow::Result<u8> {
     let node = node(common)?;
-    let config = match load(common) {
+    let volumes = volume_configs(common, target.resource.as_deref());
+    if let Some((name, volume)) = target.resource.as_ref().zip(volumes.first()) {
+        std::io::stdout().write_all(volume.dump_xml_of(name, &node).unwrap_or_default().as_bytes())?;
+        return Ok(0);
+    }
+    let mut config = match load(common) {
         Ok(config) => config,
         Err(exit) => return Ok(exit),
     };
+    volumes.into_iter().for_each(|volume| config.add_resources(volume));
     let text = match &target.resource {
         None => config.dump_xml(),
         Some(name) => match config.resolve(name, &node) {
@@ -238,6 +256,16 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
     let daemon = super::client::daemon_info(&common.socket());
     daemon.warnings.iter().for_each(|warning| tell!("{warning}"));
     let node = node(common)?;
+    let volumes = volume_configs(common, target.resource.as_deref());
+    for volume in &volumes {
+        volume.lint(None, &supported_limits()).iter().for_each(|lint| tell!("{lint}"));
+        let own = volume.resources().iter().filter_map(|resource| volume.resolve(&resource.name, &node).ok());
+        own.flat_map(|resource| resource.link_warnings()).for_each(|warning| tell!("{warning}"));
+    }
+    // The cluster's definition of a volume takes precedence over the files.
+    if target.resource.is_some() && !volumes.is_empty() {
+        return Ok(0);
+    }
     let config = match load(common) {
         Ok(config) => config,
         Err(exit) => return Ok(exit),

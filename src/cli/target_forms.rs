@@ -12,24 +12,25 @@ const EXIT_USAGE: u8 = 1;
 /// Converts a target to `RESOURCE[/VOLUME]`. For an unknown minor number or peer, prints an error and returns the exit
 /// code.
 pub(super) fn resolve_target(common: &Common, target: Target) -> anyhow::Result<Result<Target, u8>> {
-    if target.resource.as_deref().is_some_and(|name| name.contains(':')) {
-        let node = configuration::node(common)?;
-        let has_peer = |config| {
-            resolve_peer_target(&config, &node, target).map_err(|message| {
-                remark!("{message}");
-                EXIT_USAGE
-            })
-        };
-        return Ok(configuration::load(common).and_then(has_peer));
+    let has_peer = target.resource.as_deref().is_some_and(|name| name.contains(':'));
+    let minor = target.resource.as_deref().and_then(minor);
+    if !has_peer && minor.is_none() {
+        return Ok(Ok(target));
     }
-    let Some(minor) = target.resource.as_deref().and_then(minor) else { return Ok(Ok(target)) };
     let node = configuration::node(common)?;
     let config = match configuration::load(common) {
         Ok(config) => config,
         Err(exit) => return Ok(Err(exit)),
     };
-    Ok(find_by_minor(&config, &node, minor, &target).ok_or_else(|| {
-        remark!("no volume of node {node} has the minor number {minor}");
+    let resolve = |config: &Config| match minor {
+        Some(minor) => find_by_minor(config, &node, minor, &target)
+            .ok_or_else(|| format!("no volume of node {node} has the minor number {minor}")),
+        None => resolve_peer_target(config, &node, target.clone()),
+    };
+    // The daemon is asked only if the files do not have the target.
+    let in_cluster = || configuration::volume_configs(common, None).iter().find_map(|volume| resolve(volume).ok());
+    Ok(resolve(&config).or_else(|message| in_cluster().ok_or(message)).map_err(|message| {
+        remark!("{message}");
         EXIT_USAGE
     }))
 }

@@ -80,6 +80,12 @@ impl Config {
         Self { addresses, ..self }
     }
 
+    /// Adds the resources of `other`, in place of those with the same names.
+    pub(crate) fn add_resources(&mut self, other: Self) {
+        self.document.resources.retain(|resource| other.lookup(&resource.name).is_none());
+        self.document.resources.extend(other.document.resources);
+    }
+
     /// The file it was loaded from.
     #[must_use]
     pub fn main_file(&self) -> &str {

@@ -122,3 +122,21 @@ fn resource_outside_the_cluster_is_adopted_once_both_nodes_are_secondary() {
     lab.ok(2, "volume delete data --yes");
     assert_eq!([0, 1].map(|side| lab.pool_files(side).len()), [1, 1], "an adopted disk is never deleted");
 }
+
+#[test]
+fn lint_dump_xml_and_minor_targets_know_a_created_volume() {
+    let lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 8M --nodes alpha,bravo tls=no");
+    for line in ["lint data", "lint"] {
+        let findings = lab.ok(0, line);
+        assert!(findings.lines().any(|it| it.starts_with("LINK-NO-AUTH: the replication link of data")), "{line}: {findings}");
+    }
+    for (side, line) in [(0, "dump-xml data"), (2, "dump-xml data"), (0, "dump-xml")] {
+        let xml = lab.ok(side, line);
+        assert!(xml.contains("<resource name=\"data\"") && xml.contains("17000"), "{line}: {xml}");
+    }
+    assert_eq!(lab.ok(0, "dstate minor-10000"), lab.ok(0, "dstate data:bravo"));
+    for line in ["lint other", "dump-xml other", "dstate minor-10001", "dstate data:charlie"] {
+        lab.refused(0, line);
+    }
+}
