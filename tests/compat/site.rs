@@ -21,6 +21,8 @@ use crate::wait::{SHORT, until};
 pub(crate) const MEMBERS: [&str; 3] = ["alpha", "bravo", "charlie"];
 /// The members that have a disk.
 pub(crate) const NODES: [&str; 2] = ["alpha", "bravo"];
+/// A node that joins later, to take a copy.
+pub(crate) const NEW_NODE: &str = "echo";
 
 /// The port by which a test claims a range of loopback addresses.
 const CLAIM_PORT: u16 = 7779;
@@ -110,7 +112,7 @@ impl Site {
         let mut command = self.command(node, "shimaid");
         command.arg("--state-dir").arg(self.path(&format!("{node}/state")));
         command.args(["--buffered", "--parent", &std::process::id().to_string()]);
-        command.args((!NODES.contains(&node)).then_some("--arbiter"));
+        command.args((!NODES.contains(&node) && node != NEW_NODE).then_some("--arbiter"));
         self.daemons.insert(node, command.stdin(Stdio::null()).stderr(log).spawn().unwrap());
         self.retry(node, "events --now");
     }

@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 
 use crate::cluster_store::member_numbers;
 use crate::nbd::Nbd;
-use crate::site::{MEMBERS, NODES, Site, current_programs};
+use crate::site::{MEMBERS, NEW_NODE, NODES, Site, current_programs};
 use crate::wait::{SHORT, pause, until};
 
 const BLOCK_BYTES: u64 = 4096;
@@ -51,7 +51,20 @@ fn rolling_upgrade_keeps_every_acknowledged_write() {
     for node in NODES {
         assert_ledger(node, &fs::read(site.path(&format!("{node}/disk"))).unwrap(), &ledger);
     }
+    add_third_copy(&mut site, &ledger);
     println!("verified {} acknowledged writes", ledger.values().max().unwrap());
+}
+
+/// The upgraded pair gains a copy on a new node, which then serves the data.
+fn add_third_copy(site: &mut Site, ledger: &Ledger) {
+    site.start(NEW_NODE);
+    let token = site.retry("alpha", "cluster token");
+    site.try_run(NEW_NODE, &format!("cluster join --address {}.4", site.net), &token).unwrap();
+    site.retry("alpha", "volume adopt data");
+    site.retry("alpha", &format!("volume add-copy data {NEW_NODE}"));
+    site.retry("alpha", &format!("resource move data-clone {NEW_NODE} --promoted"));
+    site.retry(NEW_NODE, "check primary data");
+    assert_ledger("the third copy", &site.read_export(NEW_NODE, "data"), ledger);
 }
 
 fn create_cluster(site: &mut Site) {
