@@ -26,10 +26,11 @@ pub(in crate::daemon) async fn perform_resync_handler(
     let task = tokio::spawn(async move {
         if has_finished {
             lock(&node.snapshots.resync_problems).remove(&volume);
-            if catalog::has_resync_to_finish(&manager.consensus().latest(), &volume, node.name()) {
+            let ended = manager.consensus().latest();
+            if catalog::has_resync_to_finish(&ended, &volume, node.name()) {
                 let weak = Arc::downgrade(&manager);
                 drop(manager);
-                commit(&weak, |edit| catalog::finish_resync(edit, &volume, node.name())).await;
+                commit(&weak, |edit| catalog::finish_resync(edit, &ended, &volume, node.name())).await;
             }
             return Ok(());
         }

@@ -134,6 +134,7 @@ fn plan_add(edit: &mut Edit<'_>, name: &str, request: &NewCopy, offers: &NodeOff
     let id = catalog::plan_add_copy(edit, name, request, offers)?;
     let mut volume = edit.volume(name)?.clone();
     volume.is_multi_copy = volume.will_be_multi_copy();
+    definition::check_address_family(edit.state, name, &volume, request)?;
     definition::check(name, &volume).map(|()| id).map_err(|error| error.next(format!("volume show {name}")))
 }
 
@@ -181,6 +182,11 @@ pub(super) async fn evacuate(node: &Node, manager: &Arc<Manager>, old: &str, out
         for line in lines {
             out.send(Response::Text(line)).await;
         }
+    }
+    let state = manager.consensus().latest();
+    if let Some((name, _)) = state.catalog().volumes.iter().find(|(_, volume)| volume.host(old).is_some()) {
+        let message = format!("{old} is still a host of {name}; start that volume, and run this command again");
+        return Err(CatalogError::new(message).next(format!("why {name}")).into());
     }
     Ok(vec![format!("no volume of the cluster's log has {old} as a host")])
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use crate::cluster::catalog::{self, CatalogError, QUORUM_OPTIONS, Volume, VolumeCopy};
+use crate::cluster::catalog::{self, CatalogError, NewCopy, QUORUM_OPTIONS, Volume, VolumeCopy};
 use crate::cluster::state::ClusterState;
 use crate::config::options::{self, OptionSpec, Section, Settable};
 use crate::config::{Config, MemoryFiles, check_override};
@@ -33,14 +33,9 @@ const REBUILD_AFTER: &str = "rebuild-after";
 
 /// Returns the `.res` text of a volume that has copies.
 pub(in crate::daemon) fn render(state: &ClusterState, name: &str, volume: &Volume) -> String {
-    let member_addresses = |node: &String| state.members.get(node).map_or(&[][..], |member| &member.addresses[..]);
-    let all: Vec<&[SocketAddr]> =
-        volume.hosts().map(|(node, _)| member_addresses(node)).filter(|it| !it.is_empty()).collect();
-    // Both ends of a link need the same address family.
-    let is_common = |address: &&SocketAddr| all.iter().all(|of| of.iter().any(|it| it.is_ipv6() == address.is_ipv6()));
-    let is_ipv6 = all.iter().copied().flatten().find(is_common).is_some_and(SocketAddr::is_ipv6);
+    let is_ipv6 = common_family(state, volume.hosts().map(|(node, copy)| (node, copy.address))) == Some(true);
     let address = |node: &String, copy: &VolumeCopy| {
-        let own = member_addresses(node);
+        let own = member_addresses(state, node);
         match own.iter().find(|address| address.is_ipv6() == is_ipv6).or(own.first()).copied() {
             Some(mut address) => {
                 address.set_port(volume.port);
@@ -60,6 +55,38 @@ pub(in crate::daemon) fn render(state: &ClusterState, name: &str, volume: &Volum
     let hosts =
         volume.hosts().map(|(node, copy)| host(node, copy, copy.address.unwrap_or_else(|| address(node, copy)), set));
     resource(name, volume, &hosts.collect::<String>(), set)
+}
+
+fn member_addresses<'a>(state: &'a ClusterState, node: &str) -> &'a [SocketAddr] {
+    state.members.get(node).map_or(&[][..], |member| &member.addresses[..])
+}
+
+/// Whether the hosts replicate over IPv6, because both ends of a link need the same address family. `None` if no family is
+/// common to all. A host can have an address of its own, instead of the member's.
+fn common_family<'a>(
+    state: &ClusterState,
+    hosts: impl Iterator<Item = (&'a String, Option<SocketAddr>)>,
+) -> Option<bool> {
+    let all = hosts.map(|(node, own)| own.map_or_else(|| member_addresses(state, node).to_vec(), |own| vec![own]));
+    let all: Vec<Vec<SocketAddr>> = all.filter(|addresses| !addresses.is_empty()).collect();
+    let is_common = |is_ipv6: &bool| all.iter().all(|of| of.iter().any(|it| it.is_ipv6() == *is_ipv6));
+    all.iter().flatten().map(SocketAddr::is_ipv6).find(is_common)
+}
+
+/// Checks that a new host can reach all others.
+pub(in crate::daemon) fn check_address_family(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    request: &NewCopy,
+) -> Result<(), CatalogError> {
+    let (node, hosts) = (&request.node, volume.hosts().map(|(node, copy)| (node, copy.address)));
+    match common_family(state, hosts.chain([(node, request.address)])) {
+        Some(_) => Ok(()),
+        None => Err(CatalogError::usage(format!(
+            "{node} and the hosts of {name} have no address family in common; choose an address with --address"
+        ))),
+    }
 }
 
 /// Returns a multi-copy volume with the handlers that take a snapshot before a resync, ahead of the operator's own.
@@ -109,6 +136,9 @@ pub(in crate::daemon) fn check(name: &str, volume: &Volume) -> Result<(), Catalo
     let config = Config::load("volume.res", &MemoryFiles::single("volume.res", text))
         .map_err(|errors| invalid(errors.first().map(|error| error.kind.to_string()).unwrap_or_default()))?;
     let resource = config.resolve(name, "a").map_err(|error| invalid(error.to_string()))?;
+    if volume.is_multi_copy {
+        resource.check_multi_copy().map_err(invalid)?;
+    }
     extended_settings(&resource, [0; 32])
         .and_then(|_| digest(&resource, "verify-alg", volume.options.get("net.verify-alg").map(String::as_str)))
         .map(drop)
@@ -290,6 +320,26 @@ mod tests {
         let text = render(&state, "data", volume);
         let config = Config::load("t.res", &MemoryFiles::single("t.res", text.clone()));
         config.unwrap_or_else(|errors| panic!("{text}{errors:?}")).resolve("data", "alpha").unwrap()
+    }
+
+    #[test]
+    fn adopted_option_that_needs_a_pair_keeps_it_from_gaining_a_copy() {
+        let mut volume = volume(&[]).unwrap();
+        volume.is_multi_copy = true;
+        check("data", &volume).unwrap();
+        volume.options.insert("net.fencing".into(), "resource-only".into());
+        assert!(check("data", &volume).unwrap_err().message.contains("fencing"));
+    }
+
+    #[test]
+    fn new_host_needs_the_address_family_of_the_others() {
+        let mut volume = volume(&[]).unwrap();
+        volume.copies.values_mut().for_each(|copy| copy.address = "192.0.2.1:7789".parse().ok());
+        for (address, is_accepted) in [("192.0.2.3:7789", true), ("[2001:db8::3]:7789", false)] {
+            let mut request = NewCopy::default();
+            (request.node, request.address) = ("charlie".into(), address.parse().ok());
+            assert_eq!(check_address_family(&ClusterState::default(), "data", &volume, &request).is_ok(), is_accepted);
+        }
     }
 
     const PAIR: &[(&str, &[&str])] = &[("alpha", &["10.0.0.1:7780"]), ("bravo", &["10.0.0.2:7780"])];

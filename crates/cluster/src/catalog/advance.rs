@@ -213,7 +213,8 @@ fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operatio
     if is_disk_present && !can_spare(state, name, &volume, node) {
         return undo(edit, name, node, &format!("{name} needs the copy on {node} for its minimum"));
     }
-    if is_online(state, &old_node) && !operation.nodes.contains_key(&old_node) {
+    let has_caught_up = progress.replaces.is_some() && is_in_sync(state, name, &old_node);
+    if is_online(state, &old_node) && (has_caught_up || !operation.nodes.contains_key(&old_node)) {
         return undo(edit, name, node, &format!("{old_node} is online again"));
     }
     let is_held = state.grants.record(name).is_some_and(|record| record.holder.is_some());

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::advance::{advance, discard_parts_on, replaced_copy, undo};
+use super::change_copies::will_leave;
 use super::copy_health::{can_spare, has_disk_problem, has_other_good_copy};
 use super::copy_set::last_forced_epoch;
 use super::create::{
@@ -82,6 +83,11 @@ pub fn plan_rollback(
     }
     let last = volume.snapshots.keys().filter_map(|it| it.strip_prefix("before-rollback-")?.parse::<u32>().ok()).max();
     let saved_as = format!("before-rollback-{}", u64::from(last.unwrap_or(0)) + 1);
+    // The replaced data is kept on one node, which must stay.
+    if let Some(node) = volume.copies.keys().find(|node| will_leave(edit.state, name, node)) {
+        let message = format!("the copy of {name} on {node} is being removed; try again when that has finished");
+        return Err(CatalogError::new(message).next(format!("volume show {name}")));
+    }
     let kind = OperationKind::Rollback { snapshot: snapshot.into(), saved_as: saved_as.clone() };
     let mut operation = new_operation(edit, kind, source.size);
     for (node, copy) in &volume.copies {

@@ -147,9 +147,17 @@ fn check_replaceable(
     check_snapshots_stay(state, name, volume, old)
 }
 
-/// Refuses to remove the only part of a snapshot, unless its node is offline and may be lost anyway.
+/// Whether a host is leaving, or will leave when its replacement is ready.
+pub(super) fn will_leave(state: &ClusterState, name: &str, node: &str) -> bool {
+    let host = copy_set(state, name).and_then(|set| set.hosts.get(node));
+    host.is_some_and(|host| host.is_leaving || host.replaced_by.is_some())
+}
+
+/// Refuses to remove the last part of a snapshot, unless its node is offline and may be lost anyway.
 fn check_snapshots_stay(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Result<(), CatalogError> {
-    let mut own = volume.snapshots.iter().filter(|(_, snapshot)| snapshot.parts.keys().eq([node]));
+    let mut own = volume.snapshots.iter().filter(|(_, snapshot)| {
+        snapshot.parts.contains_key(node) && snapshot.parts.keys().all(|it| it == node || will_leave(state, name, it))
+    });
     match own.find(|(snapshot, _)| !snapshot.starts_with(RESYNC_PREFIX)).filter(|_| is_online(state, node)) {
         Some((snapshot, _)) => {
             let message = format!(
@@ -212,17 +220,7 @@ pub fn choose_replacement(
     let volume = edit.catalog.volume(name)?;
     let (nodes, objections) = candidates(edit, volume, copy_pool(volume, Some(old)), None, offers);
     let Some(node) = nodes.into_iter().next() else {
-        let reasons: String = objections
-            .iter()
-            .map(|it| {
-                [
-                    "
-",
-                    it.message.as_str(),
-                ]
-                .concat()
-            })
-            .collect();
+        let reasons: String = objections.iter().flat_map(|it| ["\n", it.message.as_str()]).collect();
         let message = format!("no other node can take the copy of {name} on {old}");
         let next = objections.first().and_then(|first| first.next.clone());
         return Err(CatalogError::new(message + &reasons).next(next.unwrap_or_else(|| "cluster token".into())));
@@ -268,7 +266,9 @@ fn check_enough_remain(
     let in_site = |is_diskless| staying().filter(move |(_, it)| it.site == site && it.is_diskless == is_diskless);
     let (copies, diskless) = (in_site(false).count(), in_site(true).count());
     let refuse = |message: String, next: String| Err(CatalogError::new(message).next(next));
-    if staying().filter(|(_, host)| !host.is_diskless).count() < 2 {
+    // A blank copy cannot stand in for one that has the data.
+    let has_data = |other: &str| is_filled(state, name, other) || !is_filled(state, name, node);
+    if staying().filter(|(other, host)| !host.is_diskless && has_data(other)).count() < 2 {
         let message = format!("cannot remove the copy of {name} on {node}: a volume needs at least two copies");
         return refuse(message, format!("volume replace-copy {name} {node} NODE"));
     }

@@ -64,11 +64,18 @@ pub fn has_resync_to_finish(state: &ClusterState, volume: &str, node: &str) -> b
 }
 
 /// Records that a resync has made the disk on `node` consistent again, and deletes its snapshot for that resync.
-pub fn finish_resync(edit: &mut Edit<'_>, volume: &str, node: &str) {
-    let epoch = last_forced_epoch(edit.state, volume);
+///
+/// `ended` is the state when the resync ended. The next resync may have taken its own snapshot since then.
+pub fn finish_resync(edit: &mut Edit<'_>, ended: &ClusterState, volume: &str, node: &str) {
+    let (epoch, name) = (last_forced_epoch(ended, volume), [RESYNC_PREFIX, node].concat());
     if let Some(copy) = edit.catalog.volumes.get_mut(volume).and_then(|entry| entry.copies.get_mut(node)) {
-        copy.forced_epoch = epoch;
+        copy.forced_epoch = copy.forced_epoch.max(epoch);
     }
-    // There may be none. One that a clone is reading stays until the next resync.
-    let _ = delete_snapshot(edit, volume, &[RESYNC_PREFIX, node].concat());
+    let disk = |state: &ClusterState| {
+        Some(state.catalog().volumes.get(volume)?.snapshots.get(&name)?.parts.get(node)?.disk.id)
+    };
+    if disk(ended) == disk(edit.state) {
+        // There may be none. One that a clone is reading stays until the next resync.
+        let _ = delete_snapshot(edit, volume, &name);
+    }
 }

@@ -229,6 +229,33 @@ fn removal_keeps_the_redundancy_that_is_left() {
 }
 
 #[test]
+fn copy_that_will_leave_keeps_no_snapshot_safe() {
+    let mut cluster = Cluster::with_copies(4);
+    cluster.add_snapshot("data", "s", &["b", "c"]);
+    cluster.add(&instead_of("b", "e"));
+    assert_refused(cluster.remove("c"), "data@s is only on c");
+    assert_refused(cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)), "is being removed");
+}
+
+#[test]
+fn blank_copy_does_not_count_as_the_second_one() {
+    let mut cluster = Cluster::with_copies(2);
+    cluster.add(&NewCopy { is_asynchronous: true, ..on("c") });
+    assert_refused(cluster.remove("b"), "at least two copies");
+    cluster.fill("c");
+    cluster.remove("b").unwrap();
+}
+
+#[test]
+fn move_of_an_outdated_copy_of_a_pair_is_undone_if_that_catches_up() {
+    let mut cluster = Cluster::with_copies(2);
+    cluster.drop_copy("b");
+    cluster.plan_add(&instead_of("b", "c")).unwrap();
+    cluster.count("b");
+    assert!(cluster.volume("data").copies.keys().eq(["a", "b"]));
+}
+
+#[test]
 fn holder_is_removed_only_after_it_has_released_the_grant() {
     let mut cluster = Cluster::with_copies(3);
     cluster.remove("a").unwrap();
@@ -290,16 +317,24 @@ fn copy_keeps_a_snapshot_during_an_asynchronous_resync_and_after_a_force() {
         };
         cluster.edit(take).unwrap();
     };
-    let finish = |cluster: &mut Cluster, node| {
-        assert!(has_resync_to_finish(&cluster.state, "data", node));
+    let finish_as_of = |cluster: &mut Cluster, ended: &ClusterState, node: &str| {
+        assert!(has_resync_to_finish(ended, "data", node));
         let finish = |edit: &mut Edit<'_>, _: &NodeOffers| {
-            finish_resync(edit, "data", node);
+            finish_resync(edit, ended, "data", node);
             Ok(())
         };
         cluster.edit(finish).unwrap();
     };
+    let finish = |cluster: &mut Cluster, node: &str| {
+        let ended = cluster.state.clone();
+        finish_as_of(cluster, &ended, node);
+    };
     assert_eq!((due(&cluster, "b"), due(&cluster, "d")), (None, Some("before-resync-d".into())));
-    (0..2).for_each(|_| take(&mut cluster, "d"));
+    take(&mut cluster, "d");
+    let earlier = cluster.state.clone();
+    take(&mut cluster, "d");
+    finish_as_of(&mut cluster, &earlier, "d");
+    assert_eq!(cluster.volume("data").snapshots.len(), 1, "the end of the earlier resync is recorded late");
     assert_eq!(cluster.state.catalog().tombstones.len(), 1, "the newer image replaces the older one");
     finish(&mut cluster, "d");
     assert!(cluster.volume("data").snapshots.is_empty());
