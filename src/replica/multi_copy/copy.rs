@@ -197,7 +197,7 @@ impl Resource {
             return self.become_synchronized(volume);
         }
         self.set_copy_stage(volume, CopyStage::Exchanging);
-        self.expect_bitmap(volume, peer, Incoming::OfPrimary);
+        self.expect_bitmap(volume, peer, Incoming::PrimarySlot);
         if !terms.is_compared && !terms.is_full {
             self.begin_sending_slot(volume, peer, terms.source, self.blocks(volume))
                 .expect("every other copy has a slot");

@@ -130,7 +130,7 @@ impl Resource {
             }
             has_all = false;
             if !self.copies.peers[source].volumes[volume].transfers.is_receiving() {
-                self.expect_bitmap(volume, source, Incoming::OfSource(node));
+                self.expect_bitmap(volume, source, Incoming::SourceSlotFor(node));
                 self.send_copy_message(
                     volume,
                     source,

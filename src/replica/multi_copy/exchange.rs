@@ -24,11 +24,11 @@ pub(super) struct Transfers {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Incoming {
     /// On the Primary: the copy's slot for the source.
-    OfCopy,
+    CopySlot,
     /// On a diskless Primary: the source's slot for this copy.
-    OfSource(NodeId),
+    SourceSlotFor(NodeId),
     /// On a copy: the Primary's slot for it.
-    OfPrimary,
+    PrimarySlot,
 }
 
 impl Transfers {
@@ -102,9 +102,9 @@ impl Resource {
         }
         self.note_copy_change();
         match *incoming {
-            Incoming::OfCopy => return self.on_bitmap_of_copy(volume, peer, bitmap),
-            Incoming::OfSource(node) => self.on_bitmap_of_source(volume, node, bitmap),
-            Incoming::OfPrimary => self.on_bitmap_of_primary(volume, bitmap),
+            Incoming::CopySlot => return self.on_bitmap_of_copy(volume, peer, bitmap),
+            Incoming::SourceSlotFor(node) => self.on_bitmap_of_source(volume, node, bitmap),
+            Incoming::PrimarySlot => self.on_bitmap_of_primary(volume, bitmap),
         }
         Ok(())
     }

@@ -284,7 +284,7 @@ impl Resource {
             return self.begin_mirroring(volume, peer);
         } else {
             session.stage = Stage::ReceivingBitmap;
-            self.expect_bitmap(volume, peer, Incoming::OfCopy);
+            self.expect_bitmap(volume, peer, Incoming::CopySlot);
         }
         Ok(())
     }

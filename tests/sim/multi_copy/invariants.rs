@@ -182,12 +182,12 @@ impl Simulation {
     /// Checks R2 and R3 for each block in which `host` differs from another host.
     pub(super) fn check_marks(&mut self, host: HostId) {
         for volume in 0..self.profile.volumes {
-            for other in 0..self.hosts.len() {
+            for (other, other_name) in NAMES.into_iter().enumerate().take(self.hosts.len()) {
                 let [ours, theirs] = [host, other].map(|host| &self.hosts[host].storage.stamps[volume]);
                 if ours != theirs
                     && let Err((invariant, block)) = self.compare_copies(volume, [host, other])
                 {
-                    let names = [NAMES[host], NAMES[other]];
+                    let names = [NAMES[host], other_name];
                     let what = format_args!("{names:?} differ in sector {} of {volume} unmarked", block * BLOCK);
                     return self.fail(invariant, what);
                 }
