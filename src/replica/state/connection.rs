@@ -101,6 +101,8 @@ impl Resource {
         match failure {
             Failure::Transient(state, reason) => self.lose_connection(peer, state, &reason),
             Failure::Refused(reason) => self.refuse_remote(peer, &reason),
+            // Each host applies a new copy set at its own time, and no operator reconnects afterwards.
+            Failure::OptionMismatch(reason) if self.is_multi_copy() => self.disconnect_and_retry(peer, &reason),
             Failure::OptionMismatch(reason) => self.refuse_options(peer, &reason),
             Failure::Fatal(reason) => self.stand_alone(peer, &reason),
         }
