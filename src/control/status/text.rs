@@ -104,7 +104,7 @@ impl StatusWriter {
             self.volume(volume, is_trivial);
         }
         for peer in &resource.peers {
-            self.peer(peer, is_trivial);
+            self.peer(peer, is_trivial, resource.peers.len() > 1);
         }
     }
 
@@ -149,9 +149,9 @@ impl StatusWriter {
         self.end();
     }
 
-    fn peer(&mut self, peer: &PeerStatus, is_trivial: bool) {
+    fn peer(&mut self, peer: &PeerStatus, is_trivial: bool, has_several: bool) {
         self.begin(2);
-        self.word(if self.options.verbose { &peer.name } else { "peer" }, Severity::Plain);
+        self.word(if self.options.verbose || has_several { &peer.name } else { "peer" }, Severity::Plain);
         if self.options.verbose {
             self.item("node-id", peer.node_id);
         }
