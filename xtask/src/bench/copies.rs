@@ -36,7 +36,7 @@ pub(crate) fn copies() -> Result<()> {
         rounds(|side| run(load, [resource, "two"][side]))
     };
     let print = |job: String, measure, [ours, two]: &[Vec<Sample>; 2], goal| {
-        println!("{}", row(&job, measure, ours, ("two copies", two), goal));
+        println!("{}", row(&job, measure, ours.as_slice(), ("two copies", two.as_slice()), goal));
     };
     heading(COLUMNS);
     let single = Load { depth: 1, ..HOT };
