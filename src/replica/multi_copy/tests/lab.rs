@@ -46,6 +46,8 @@ pub(super) struct Node {
     peers: Vec<usize>,
     remembered: Option<RememberedSizes>,
     pub(super) fails_writes: bool,
+    /// The block whose reads fail.
+    pub(super) unreadable_block: Option<u64>,
     /// The blocks that have been written to the volume's part of the disk.
     pub(super) written: BTreeSet<u64>,
 }
@@ -80,15 +82,32 @@ pub(super) struct Lab {
 
 /// A backing device with new metadata, which has the base generation if `is_seeded`.
 pub(super) fn formatted_disk(format: Format, slots: u32, is_seeded: bool) -> Vec<u8> {
-    let layout = Layout::compute(format, Placement::Internal, DEVICE_BYTES as u64, slots, Striping::default()).unwrap();
-    let (mut disk, mut superblock) = (vec![0; DEVICE_BYTES], Superblock::fresh(&layout));
-    if is_seeded {
-        superblock.generations.current = GenerationId(BASE);
-        superblock.flags = DeviceFlags::CONSISTENT | DeviceFlags::WAS_UP_TO_DATE | DeviceFlags::AL_CLEAN;
-        superblock.effective_size_sectors = BLOCKS * BLOCK_SECTORS;
-    } else {
+    let mut disk = disk_with(format, slots, |superblock| {
+        if is_seeded {
+            superblock.generations.current = GenerationId(BASE);
+            superblock.flags = DeviceFlags::CONSISTENT | DeviceFlags::WAS_UP_TO_DATE | DeviceFlags::AL_CLEAN;
+            superblock.effective_size_sectors = BLOCKS * BLOCK_SECTORS;
+        }
+    });
+    if !is_seeded {
         disk[..BLOCKS as usize * BLOCK].fill(0xee);
     }
+    disk
+}
+
+/// An Inconsistent disk of the base generation that was last attached with room for only half of the volume.
+pub(super) fn truncated_disk() -> Vec<u8> {
+    disk_with(Format::V09, 4, |superblock| {
+        superblock.generations.current = GenerationId(BASE);
+        superblock.flags = DeviceFlags::AL_CLEAN;
+        superblock.effective_size_sectors = BLOCKS / 2 * BLOCK_SECTORS;
+    })
+}
+
+fn disk_with(format: Format, slots: u32, edit: impl FnOnce(&mut Superblock)) -> Vec<u8> {
+    let layout = Layout::compute(format, Placement::Internal, DEVICE_BYTES as u64, slots, Striping::default()).unwrap();
+    let (mut disk, mut superblock) = (vec![0; DEVICE_BYTES], Superblock::fresh(&layout));
+    edit(&mut superblock);
     let mut put = |offset: u64, bytes: &[u8]| disk[offset as usize..][..bytes.len()].copy_from_slice(bytes);
     put(layout.superblock, &superblock.encode());
     (0..layout.striping.ring_blocks())
@@ -163,6 +182,7 @@ impl Lab {
             peers,
             remembered: None,
             fails_writes: false,
+            unreadable_block: None,
             written: BTreeSet::new(),
         }
     }
@@ -217,6 +237,14 @@ impl Lab {
         for node in 0..new {
             let (index, settings) = (self.nodes[node].peers.len(), self.peer_settings(node, new));
             self.nodes[node].peers.push(new);
+            self.call(node, |resource, now, actions| resource.set_peer(now, index, settings, actions).unwrap());
+        }
+    }
+
+    /// Gives a node the options for its peers that follow from the current sites.
+    pub(super) fn apply_peer_settings(&mut self, node: usize) {
+        for (index, peer) in self.nodes[node].peers.clone().into_iter().enumerate() {
+            let settings = self.peer_settings(node, peer);
             self.call(node, |resource, now, actions| resource.set_peer(now, index, settings, actions).unwrap());
         }
     }
@@ -340,10 +368,13 @@ impl Lab {
         self.await_reply(id).unwrap();
     }
 
+    pub(super) fn begin_read(&mut self, block: u64) -> u64 {
+        self.request(RequestKind::Read(SectorRange { start: BlockIndex(block).sector(), sectors: BLOCK_SECTORS }))
+    }
+
     /// The first byte of a block, as a client reads it.
     pub(super) fn read(&mut self, block: u64) -> u8 {
-        let id =
-            self.request(RequestKind::Read(SectorRange { start: BlockIndex(block).sector(), sectors: BLOCK_SECTORS }));
+        let id = self.begin_read(block);
         self.await_reply(id).unwrap()[0]
     }
 
@@ -538,6 +569,10 @@ impl Node {
         }
         match *operation {
             DiskOperation::Read { offset, bytes, .. } => {
+                let range = offset..offset + bytes;
+                if self.unreadable_block.is_some_and(|block| range.contains(&(block * BLOCK as u64))) {
+                    return Err(DiskError { operation: "read", offset, bytes: 0, reason: "injected".into() });
+                }
                 return Ok(Bytes::copy_from_slice(&self.disk[offset as usize..][..bytes as usize]));
             }
             DiskOperation::Write { offset, ref payload, .. } => {

@@ -1,7 +1,9 @@
 //! Scenarios for the multi-copy rules, on real state machines with a scripted manager. Most run under several seeds, which
 //! vary the order of events and the metadata format.
 
+mod damaged_disks;
 mod lab;
+mod sites;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

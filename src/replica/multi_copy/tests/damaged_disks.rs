@@ -1,0 +1,68 @@
+//! Disks that were reverted or truncated, or that have an unreadable block.
+
+use super::lab::truncated_disk;
+use super::*;
+
+#[test]
+fn reverted_disk_that_was_promoted_alone_and_forced_replaces_every_block_of_the_others() {
+    for mut lab in labs("ccc") {
+        let image = lab.nodes[2].disk.clone();
+        lab.write(5, 1);
+        lab.promote(1);
+        lab.await_synchronized();
+        lab.view.generations.oldest.insert(name(2), lab.view.generations.number);
+        lab.drop_copy(2);
+
+        (lab.nodes[2].disk, lab.options.is_alone) = (image, true);
+        lab.restart(2);
+        lab.command(2, Command::Primary { force: false }).unwrap();
+        lab.command(2, Command::Down).unwrap();
+        lab.options.is_alone = false;
+        lab.restart(2);
+
+        (lab.view.counted, lab.view.is_forced) = (BTreeSet::from([name(2)]), true);
+        lab.promote(2);
+        lab.await_synchronized();
+        assert_eq!(*lab.stored(0, 5), 0);
+    }
+}
+
+#[test]
+fn truncated_disk_gets_the_data_of_the_space_that_it_had_lost() {
+    for mut lab in labs("ccc") {
+        lab.write(BLOCKS - 1, 1);
+        lab.await_synchronized();
+        lab.drop_copy(2);
+        lab.nodes[2].disk = truncated_disk();
+        lab.restart(2);
+        lab.run_for(SECOND);
+        lab.count_copy(2);
+        assert_eq!(*lab.stored(2, BLOCKS - 1), 1);
+        lab.await_synchronized();
+    }
+}
+
+#[test]
+fn primary_with_an_unreadable_block_keeps_its_disk_if_the_other_copy_is_asynchronous() {
+    for mut lab in labs("cr") {
+        lab.nodes[0].unreadable_block = Some(5);
+        let read = lab.begin_read(5);
+        lab.await_reply(read).unwrap_err();
+        lab.write(6, 1);
+        assert!(!lab.nodes[0].report.has_lost_source);
+    }
+}
+
+#[test]
+fn primary_gives_up_its_disk_if_it_cannot_read_a_block_for_a_catch_up() {
+    for mut lab in labs("cc") {
+        let write = lab.begin_write(5, 1);
+        lab.isolate(1);
+        lab.run_for(SECOND);
+        lab.nodes[0].unreadable_block = Some(5);
+        lab.rejoin(1);
+        lab.run_until("the Primary has lost its source", |lab| lab.nodes[0].report.has_lost_source);
+        assert!(!lab.replies.contains_key(&write));
+        assert_eq!(disk_state(&lab, 1), DiskState::UpToDate);
+    }
+}
