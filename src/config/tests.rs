@@ -533,6 +533,8 @@ fn lint_names_options_that_do_not_go_together() {
         (
             "options { quorum 3; quorum-minimum-redundancy all; }",
             &[
+                "2: resource r needs 3 synchronous copies for a write, and has fewer; lower quorum or \
+                 quorum-minimum-redundancy",
                 "1: quorum 3 can never be reached: there are 2 hosts",
                 "1: quorum-minimum-redundancy is unreliable while a peer has never been seen; write a number",
             ],

@@ -230,9 +230,9 @@ fn removal_keeps_the_redundancy_that_is_left() {
 
 #[test]
 fn copy_that_will_leave_keeps_no_snapshot_safe() {
-    let mut cluster = Cluster::with_copies(4);
+    let mut cluster = Cluster::with_copies(5);
     cluster.add_snapshot("data", "s", &["b", "c"]);
-    cluster.add(&instead_of("b", "e"));
+    cluster.add(&instead_of("b", "f"));
     assert_refused(cluster.remove("c"), "data@s is only on c");
     assert_refused(cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)), "is being removed");
 }
@@ -241,6 +241,7 @@ fn copy_that_will_leave_keeps_no_snapshot_safe() {
 fn blank_copy_does_not_count_as_the_second_one() {
     let mut cluster = Cluster::with_copies(2);
     cluster.add(&NewCopy { is_asynchronous: true, ..on("c") });
+    assert!(cluster.grant("data", "a"));
     assert_refused(cluster.remove("b"), "at least two copies");
     cluster.fill("c");
     cluster.remove("b").unwrap();
