@@ -195,7 +195,8 @@ fn asynchronous_copy_lags_keeps_an_image_during_its_resync_and_takes_over() {
     assert!(lab.ok(0, "snapshot create data near").contains("its copy is asynchronous"));
     assert!(lab.ok(0, "volume move-site data charlie").contains("served by charlie"));
     writer.wait_for(50, WAIT_TIMEOUT);
-    lab.ok(1, "volume move-site data alpha");
+    // The volume is busy while a node of the former site takes the snapshot before its resync.
+    lab.wait_for_output(1, "volume move-site data alpha", "the site of alpha serves data");
     lab.finish(writer);
 
     lab.fill("data", 3);
@@ -257,6 +258,8 @@ fn adopted_pair_keeps_its_metadata_when_it_gains_a_copy_and_is_adopted_again_wit
     lab.ok(2, "volume add-copy data charlie");
     lab.move_to(2);
     assert_eq!(lab.size_and_fill("data").1, 7);
+    // The writer expects zeroes in each block that it has not written.
+    lab.fill("data", 0);
 
     let text = lab.ok(0, "dump data");
     lab.nodes.iter().for_each(|node| fs::write(node.config(), &text).unwrap());

@@ -129,7 +129,10 @@ fn lint_dump_xml_and_minor_targets_know_a_created_volume() {
     lab.ok(0, "volume create data --size 8M --nodes alpha,bravo tls=no");
     for line in ["lint data", "lint"] {
         let findings = lab.ok(0, line);
-        assert!(findings.lines().any(|it| it.starts_with("LINK-NO-AUTH: the replication link of data")), "{line}: {findings}");
+        assert!(
+            findings.lines().any(|it| it.starts_with("LINK-NO-AUTH: the replication link of data")),
+            "{line}: {findings}"
+        );
     }
     for (side, line) in [(0, "dump-xml data"), (2, "dump-xml data"), (0, "dump-xml")] {
         let xml = lab.ok(side, line);
