@@ -6,9 +6,14 @@ use crate::pair::{Lab, Pair, Side, bytes, options};
 
 const MIB: u64 = 1 << 20;
 
-/// Returns a protocol A pair that is congested above 64 KiB in flight, and tolerates a few seconds of link silence.
-fn serving<'a>(lab: &'a mut Lab, actor: Side, policy: &'static str) -> Pair<'a> {
-    let net = vec![policy, "congestion-fill 64k", "ping-timeout 60"];
+/// Tolerates a few seconds of link silence.
+const SHORT_SILENCE: &str = "ping-timeout 60";
+/// Tolerates the longest silence that DRBD allows. On a busy host, the emulated machine's writes take many seconds.
+const LONG_SILENCE: &str = "ping-timeout 300";
+
+/// Returns a protocol A pair that is congested above 64 KiB in flight.
+fn serving<'a>(lab: &'a mut Lab, actor: Side, policy: &'static str, silence: &'static str) -> Pair<'a> {
+    let net = vec![policy, "congestion-fill 64k", silence];
     Pair::serving(lab, &Options { protocol: 'A', net, ..options() }, actor)
 }
 
@@ -29,7 +34,7 @@ fn wait_behind(pair: &Pair, actor: Side) {
 
 /// Drops packets while the actor writes. The excess writes are marked and resynced later, without a new handshake.
 pub(crate) fn pull_ahead(lab: &mut Lab, actor: Side) {
-    let pair = serving(lab, actor, "on-congestion pull-ahead");
+    let pair = serving(lab, actor, "on-congestion pull-ahead", LONG_SILENCE);
     pair.write(actor, 0, &bytes(1, MIB as usize));
     pair.assert_identical();
     let before = transferred_kib(&pair.shimai);
@@ -54,7 +59,7 @@ const KERNEL_RACE: [&str; 2] = ["expected: WFSyncUUID|WFBitMapT|Behind", "(n_oos
 
 /// Congests the link repeatedly, including during the resync that follows.
 pub(crate) fn repeated_pull_ahead(lab: &mut Lab, actor: Side) {
-    let pair = serving(lab, actor, "on-congestion pull-ahead");
+    let pair = serving(lab, actor, "on-congestion pull-ahead", SHORT_SILENCE);
     for round in 0..4 {
         pair.cut();
         (0..16)
@@ -80,7 +85,7 @@ pub(crate) fn repeated_pull_ahead(lab: &mut Lab, actor: Side) {
 
 /// With `on-congestion disconnect`, the actor goes StandAlone until the operator reconnects it.
 pub(crate) fn disconnect(lab: &mut Lab, actor: Side) {
-    let pair = serving(lab, actor, "on-congestion disconnect");
+    let pair = serving(lab, actor, "on-congestion disconnect", SHORT_SILENCE);
     pair.cut();
     (0..4).for_each(|number| pair.write(actor, number * 7 * MIB, &bytes(number, 64 << 10)));
     pair.wait("the connection is dropped", |ours, theirs| match actor {
