@@ -174,7 +174,8 @@ impl Resource {
             // The added space is marked and copied. An Inconsistent disk may be smaller because it was truncated.
             self.set_size(volume, terms.sectors, true);
         } else {
-            self.change_size(volume, terms.sectors);
+            // After a forced grant, this disk may lack space that the source has had data in all along.
+            self.change_size(volume, terms.sectors, terms.must_merge);
         }
     }
 

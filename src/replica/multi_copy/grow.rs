@@ -8,11 +8,15 @@
 //! Invariant: the Primary grows last, and only if no session has ended meanwhile. So every copy of the in-sync set has room
 //! for every acknowledged write, and a copy that is larger than its Primary may be cut back when its session begins.
 
+use std::time::Duration;
+
 use super::copy::CopyStage;
 use super::members::names_of;
 use super::messages::{Unexpected, expect_that};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::model::ids::{CommandId, NodeId};
+use crate::model::state::Role;
+use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, Sector, SectorRange};
 use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation};
@@ -27,16 +31,23 @@ use crate::wire::copy_message::CopyMessage;
 /// The sectors that one operation zeroes: 64 MiB, as for a client's request.
 const ZERO_SECTORS_MAX: u64 = 128 << 10;
 
+/// How often a copy checks whether its device, which is too small for the volume, has been enlarged.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The size changes of one volume.
 #[derive(Debug, Default)]
 pub(super) struct Growth {
     /// The added space that is still to be zeroed. The volume gets its end as its size afterwards.
     unzeroed: Option<SectorRange>,
+    /// True if other copies may have data in that space, so that it is marked for all of them.
+    differs: bool,
     /// True while zeroes are being written, even if the change was cancelled.
     is_zeroing: bool,
     /// On a copy: true while the Primary's `Grow` has no reply, and while the device is measured for it.
     owes_reply: bool,
     is_measuring: bool,
+    /// On a copy whose disk is too small for the volume: when the device is measured next.
+    measure_at: Instant,
     /// On the Primary: the `Resize` command.
     command: Option<Grow>,
 }
@@ -70,11 +81,12 @@ enum GrowStage {
 
 /// The local size.
 impl Resource {
-    /// Starts giving the local disk another size. Added space is zeroed first.
-    pub(super) fn change_size(&mut self, volume: VolumeIndex, sectors: u64) {
+    /// Starts giving the local disk another size. Added space is zeroed first and, if it `differs`, marked in all slots.
+    pub(super) fn change_size(&mut self, volume: VolumeIndex, sectors: u64, differs: bool) {
         let current = self.volumes[volume].device_sectors;
         let added = SectorRange { start: Sector(current.min(sectors)), sectors: sectors.saturating_sub(current) };
-        self.copies.volumes[volume].growth.unzeroed = Some(added);
+        let growth = &mut self.copies.volumes[volume].growth;
+        (growth.unzeroed, growth.differs) = (Some(added), differs);
         self.continue_size_change(volume);
     }
 
@@ -88,7 +100,8 @@ impl Resource {
         let growth = &mut self.copies.volumes[volume].growth;
         let Some(rest) = growth.unzeroed.take_if(|_| !growth.is_zeroing) else { return };
         if rest.sectors == 0 {
-            return self.set_size(volume, rest.end().0, false);
+            let differs = growth.differs;
+            return self.set_size(volume, rest.end().0, differs);
         }
         let piece = SectorRange { sectors: rest.sectors.min(ZERO_SECTORS_MAX), ..rest };
         (growth.unzeroed, growth.is_zeroing) =
@@ -142,9 +155,25 @@ impl Resource {
             growth.is_measuring = true;
             self.out.actions.push(Action::Measure { volume: volume.0 });
         } else {
-            self.change_size(volume, sectors);
+            self.change_size(volume, sectors, false);
         }
         Ok(())
+    }
+
+    /// Measures the device again and again while it is too small for the Primary's volume. It gets no session meanwhile,
+    /// and therefore no `Grow`.
+    pub(super) fn measure_if_too_small(&mut self, volume: VolumeIndex) {
+        let statuses = self.copies.peers.iter().filter_map(|peer| peer.volumes[volume].status);
+        let needed = statuses.filter(|status| status.is_primary).map(|status| status.sectors).max().unwrap_or(0);
+        let is_idle = self.role == Role::Secondary && !self.expects_writes(volume);
+        if !is_idle || !self.volumes[volume].has_disk() || needed <= self.own_capacity(volume) {
+            return;
+        }
+        let (now, growth) = (self.out.now, &mut self.copies.volumes[volume].growth);
+        if self.copies.schedule.is_reached(now, growth.measure_at) {
+            growth.measure_at = now + MEASURE_INTERVAL;
+            self.out.actions.push(Action::Measure { volume: volume.0 });
+        }
     }
 
     pub(super) fn report_size_if_due(&mut self, volume: VolumeIndex, peer: PeerIndex) {
@@ -233,7 +262,7 @@ impl Resource {
             GrowStage::Copies(sectors) => {
                 self.set_grow_stage(volume, GrowStage::Own(sectors), NodeSet::EMPTY);
                 let state = &mut self.volumes[volume];
-                let Some(marks) = &mut state.memory_marks else { return self.change_size(volume, sectors) };
+                let Some(marks) = &mut state.memory_marks else { return self.change_size(volume, sectors, false) };
                 marks.bitmap.resize(sectors.div_ceil(BLOCK_SECTORS), false);
                 state.device_sectors = sectors;
             }

@@ -168,6 +168,7 @@ impl Resource {
         for volume in self.volumes.indices() {
             self.settle_invalidation(volume);
             self.settle_copy_session(volume);
+            self.measure_if_too_small(volume);
             self.settle_secondary_disk(volume);
         }
         if self.copies.period.is_some() {

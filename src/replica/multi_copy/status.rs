@@ -18,7 +18,7 @@ impl Obstacle {
     fn text(self) -> &'static str {
         match self {
             Self::NoDisk => "its disk has failed or is not attached",
-            Self::TooSmall => "its disk is smaller than the volume; enlarge it, and attach it again",
+            Self::TooSmall => "its disk is smaller than the volume; enlarge it",
             Self::Foreign => {
                 "its disk has unrelated data, or was promoted without the cluster; run invalidate there to overwrite it, or \
                  primary --force to keep it"

@@ -208,7 +208,17 @@ impl Simulation {
         let are_served = is_serving(first.replica, pair[1]) || is_serving(second.replica, pair[0]);
         for (index, block) in self.profile.blocks.iter().copied().enumerate() {
             let cells = 2 * index..2 * index + 2;
-            if ours[cells.clone()] == theirs[cells] {
+            if ours[cells.clone()] == theirs[cells.clone()] {
+                continue;
+            }
+            // A copy zeroes the space beyond its size before it uses it.
+            let [one, other] = [(&first, ours), (&second, theirs)]
+                .map(|(copy, stamps)| copy.contains(volume, block).then(|| &stamps[cells.clone()]));
+            if one.unwrap_or(&[0; 2]) == other.unwrap_or(&[0; 2]) {
+                continue;
+            }
+            // While a merge is due, the larger disk is about to be cut back, or the smaller one marks the space that it gains.
+            if one.is_some() != other.is_some() && (first.must_merge || second.must_merge) {
                 continue;
             }
             let marks = [&first, &second].map(|copy| copy.marks(volume, block));
@@ -351,9 +361,14 @@ struct MarkingCopy<'a> {
 }
 
 impl MarkingCopy<'_> {
+    /// True if the block lies within the size that this copy has for the volume.
+    fn contains(&self, volume: usize, block: u64) -> bool {
+        block * BLOCK < self.replica.resource.device_sectors(volume)
+    }
+
     /// The node ids for which a block is marked.
     fn marks(&self, volume: usize, block: u64) -> u32 {
-        let is_inside = block * BLOCK < self.replica.resource.device_sectors(volume);
+        let is_inside = self.contains(volume, block);
         let marks = is_inside.then(|| self.replica.resource.block_marks(volume, block)).flatten().unwrap_or(0);
         if self.must_merge && marks != 0 { u32::MAX } else { marks }
     }

@@ -1,4 +1,4 @@
-//! Disks that were reverted or truncated, or that have an unreadable block.
+//! Disks that were reverted or truncated, that are too small, or that have an unreadable block.
 
 use super::lab::truncated_disk;
 use super::*;
@@ -39,6 +39,45 @@ fn truncated_disk_gets_the_data_of_the_space_that_it_had_lost() {
         lab.count_copy(2);
         assert_eq!(*lab.stored(2, BLOCKS - 1), 1);
         lab.await_synchronized();
+    }
+}
+
+#[test]
+fn copies_that_were_cut_back_to_a_forced_disk_get_the_data_of_a_larger_one_that_is_forced_next() {
+    for mut lab in labs("ccc") {
+        lab.nodes.iter_mut().for_each(|node| node.disk.resize(2 << 20, 0));
+        resize(&mut lab, None).unwrap();
+        lab.write(2 * BLOCKS, 1);
+        lab.await_synchronized();
+
+        lab.drop_copy(2);
+        lab.nodes[2].disk = formatted_disk(Format::V09, 4, false);
+        lab.restart(2);
+        lab.isolate(0);
+        lab.force(2);
+        lab.run_until("the copy is synchronized", |lab| lab.state_of(1) == CopyState::Synchronized);
+        assert!(lab.nodes[1].resource.device_sectors(0) < 2 * BLOCKS * BLOCK_SECTORS);
+
+        lab.force(0);
+        lab.rejoin(0);
+        lab.run_until("the copy is synchronized", |lab| lab.state_of(1) == CopyState::Synchronized);
+        assert_eq!(*lab.stored(1, 2 * BLOCKS), 1);
+    }
+}
+
+#[test]
+fn copy_whose_disk_is_too_small_is_resynced_once_the_disk_is_enlarged() {
+    for mut lab in labs("ccc").chain(labs("dcc")) {
+        lab.nodes.iter_mut().for_each(|node| node.disk.resize(2 << 20, 0));
+        resize(&mut lab, None).unwrap();
+        lab.write(2 * BLOCKS, 1);
+        lab.add_copy();
+        lab.run_for(5 * SECOND);
+        assert_eq!(lab.state_of(3), CopyState::Unusable);
+
+        lab.nodes[3].disk.resize(2 << 20, 0xee);
+        lab.await_synchronized();
+        assert_eq!(*lab.stored(3, 2 * BLOCKS), 1);
     }
 }
 

@@ -283,6 +283,13 @@ impl Lab {
         );
     }
 
+    /// Like `promote`, with a forced grant: the node's copy becomes the whole in-sync set, and a slot merge is due.
+    pub(super) fn force(&mut self, node: usize) {
+        (self.view.counted, self.view.is_forced) = (BTreeSet::from([name(node)]), true);
+        self.view.generations.merge_number = self.view.generations.number + 1;
+        self.promote(node);
+    }
+
     pub(super) fn holder(&self) -> usize {
         (0..self.nodes.len()).find(|node| self.view.holder == Some(name(*node))).unwrap()
     }
