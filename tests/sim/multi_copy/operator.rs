@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use shimai::cluster::configuration::Configuration;
+use shimai::cluster::grants::Grantee;
 use shimai::cluster::state::{ClusterState, Entry, MemberKind, Revision};
 use shimai::cluster::status::Timestamp;
 use shimai::cluster::{commands, effective};
@@ -122,8 +123,10 @@ impl Simulation {
         self.check_verify_findings();
         self.continue_growth();
         let has_data = |host: &HostId| self.hosts[*host].excuses.has_data();
-        if !self.log.members.iter().any(has_data) && self.log.holder().is_none() && self.now >= self.operator.next_force
-        {
+        // The record goes on naming a holder whose daemon has ended, until another node is granted the resource.
+        let is_running = |holder: &Grantee| self.log.state().start_of(&holder.node) == Some(holder.incarnation);
+        let is_held = self.log.record().holder.as_ref().is_some_and(is_running);
+        if !self.log.members.iter().any(has_data) && !is_held && self.now >= self.operator.next_force {
             self.force_any_copy();
         }
     }
