@@ -29,6 +29,7 @@ fn three_copies_fail_over_and_an_absent_copy_returns_by_its_bitmap() {
     lab.wait_for_output(1, "status data", "3 of 3 copies are in the in-sync set; the minimum is 2");
     lab.wait_for_output(1, "status data", "  charlie role:Secondary");
     lab.sides().for_each(|side| lab.wait_for_output(side, "why data", "data: all is well"));
+    lab.wait_for_clear_bitmaps();
     let writer = lab.writer(451);
     // A full resync would overwrite this block, which no client writes.
     write_at(&lab.nodes[0].disks[0], UNUSED_OFFSET, &[7; 4096]);

@@ -14,6 +14,7 @@ use crate::network::Network;
 use crate::writer::{Writer, local_connector};
 use nix::sys::signal::Signal;
 use shimai::control::copies::CopyStatus;
+use shimai::metadata::layout::{Format, Layout, Placement, Striping};
 use shimai::model::state::{ConnectionState, DiskState, Role};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -206,6 +207,18 @@ impl CopyLab {
         let is_done =
             copies.all(|copy| copy.is_synchronized == Some(true) && copy.is_in_sync_set != copy.is_asynchronous);
         if is_done && status.copies.len() == self.hosts.len() { Ok(()) } else { Err(format!("{status:?}")) }
+    }
+
+    /// Waits until no disk has a bit in its bitmap, so that a crash adds only the activity log to the next resync.
+    pub(crate) fn wait_for_clear_bitmaps(&self) {
+        let disks = || self.nodes.iter().flat_map(|node| &node.disks);
+        let slots = disks().count() as u32 - 1;
+        let layout = Layout::compute(Format::V09, Placement::Internal, DISK_BYTES, slots, Striping::default()).unwrap();
+        let (offset, bytes) = (layout.bitmap, layout.bitmap_words_bytes_for(layout.usable_sectors));
+        until("the cleared bits are on the disks", WAIT_TIMEOUT, || {
+            let marked = disks().find(|disk| read_at(disk, offset, bytes as usize).iter().any(|byte| *byte != 0));
+            marked.map_or(Ok(()), |disk| Err(format!("{} has bits", disk.display())))
+        });
     }
 
     /// Returns a status summary of the running nodes, for failure messages.

@@ -414,6 +414,11 @@ impl Disk {
         self.writer.page_waiters.push((needed, then));
     }
 
+    /// Queues every dirty bitmap page. Nothing waits for these writes.
+    pub(in crate::replica) fn write_back_pages(&mut self) {
+        self.writer.pages_queued.extend(self.bitmap.dirty_pages());
+    }
+
     /// Rewrites all bitmap pages if a failed flush may have lost some. Returns true until they are written.
     pub(super) fn restores_pages(&mut self) -> bool {
         if std::mem::take(&mut self.writer.may_have_lost_pages) {
@@ -446,7 +451,7 @@ impl Backing {
         }
         self.write_back_at = Some(now + WRITE_BACK_INTERVAL);
         if let Some(disk) = disk.usable() {
-            disk.writer.pages_queued.extend(disk.bitmap.dirty_pages());
+            disk.write_back_pages();
         }
     }
 }

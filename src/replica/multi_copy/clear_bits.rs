@@ -108,6 +108,7 @@ impl Resource {
                 bitmap.clear_range(slot, BlockIndex(range.start), BlockIndex(range.end));
             }
         }
+        self.write_cleared_bits(volume);
     }
 }
 

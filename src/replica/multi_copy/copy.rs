@@ -243,6 +243,7 @@ impl Resource {
         if self.bits_left(volume, peer) > 0 {
             return self.abort_session(peer, "the resync could not copy every block");
         }
+        self.write_cleared_bits(volume);
         self.end_copy_resync(volume);
     }
 

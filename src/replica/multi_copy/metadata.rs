@@ -153,6 +153,14 @@ impl Resource {
         }
     }
 
+    /// Writes cleared bits without the usual delay, so that a crash does not bring back those of a finished resync.
+    pub(super) fn write_cleared_bits(&mut self, volume: VolumeIndex) {
+        if let Some(disk) = self.volumes[volume].usable_disk() {
+            disk.write_back_pages();
+            self.out.needs_another_pass = true;
+        }
+    }
+
     /// The nodes that have a slot.
     pub(super) fn slot_owners(&self, volume: VolumeIndex) -> NodeSet {
         let state = &self.volumes[volume];

@@ -333,6 +333,7 @@ impl Resource {
         let summary = self.peers[peer].volumes[volume].resync.finish(self.out.now);
         summary.log_on_source(&mut self.out, self.volumes[volume].settings.number);
         self.abort_source_reads(volume, peer);
+        self.write_cleared_bits(volume);
         let comparisons = &mut self.copies.volumes[volume].comparisons;
         comparisons.has_filled_copy |= comparisons.filling.contains(node);
         comparisons.filling.remove(node);

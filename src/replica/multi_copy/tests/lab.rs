@@ -467,6 +467,13 @@ impl Lab {
         self.run_until("the time has passed", |lab| lab.now >= end);
     }
 
+    /// Delivers all events that need no timer.
+    pub(super) fn run_until_idle(&mut self) {
+        self.run_until("no event is pending", |lab| {
+            lab.events.is_empty() && lab.operations.is_empty() && lab.sockets.values().all(|it| it.events.is_empty())
+        });
+    }
+
     /// Delivers one event, or advances the time to the next timer if there is none.
     pub(super) fn step(&mut self) {
         if let Some((node, event)) = self.events.pop_front() {

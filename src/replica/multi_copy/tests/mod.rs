@@ -253,6 +253,27 @@ fn repair_refuses_blocks_without_a_majority_and_invalidate_resolves_them() {
 }
 
 #[test]
+fn crash_soon_after_a_full_resync_does_not_repeat_it() {
+    for (mut lab, crashed) in labs("cc").zip([0, 0, 2, 2]) {
+        lab.add_copy();
+        lab.run_until("the resync has begun", |lab| lab.state_of(2) == CopyState::Resyncing);
+        // The periodic write puts the Primary's set bits on its disk meanwhile.
+        lab.stalled.insert(2);
+        lab.run_for(SECOND * 5 / 2);
+        lab.stalled.clear();
+        lab.count_copy(2);
+        lab.await_synchronized();
+        lab.run_until_idle();
+
+        lab.restart(crashed);
+        lab.nodes.iter_mut().for_each(|node| node.written.clear());
+        lab.promote(1);
+        lab.await_synchronized();
+        assert!(lab.nodes.iter().all(|node| node.written.is_empty()), "node {crashed} has crashed");
+    }
+}
+
+#[test]
 fn resize_zeroes_the_added_space_on_every_copy_and_never_shrinks() {
     for mut lab in labs("ccc").chain(labs("dcc")) {
         lab.nodes.iter_mut().for_each(|node| node.disk.resize(2 << 20, 0xee));
