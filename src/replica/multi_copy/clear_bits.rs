@@ -114,15 +114,19 @@ impl Resource {
 
 /// The runs of blocks that are clear in both slots.
 fn unmarked_runs(bitmap: &Bitmap, slots: [usize; 2]) -> impl Iterator<Item = Range<u64>> {
-    let mut union = Bitmap::new(bitmap.blocks(), 1);
-    for slot in slots {
-        union.merge(0, bitmap, slot);
-    }
-    let mut end = BlockIndex(0);
+    let next_set = |slot, from| bitmap.next_set(slot, from).unwrap_or(BlockIndex(bitmap.blocks()));
+    let mut first = BlockIndex(0);
+    // Each slot's first set bit from `first` on. It is kept, so that no part of a slot is searched twice.
+    let mut marked = slots.map(|slot| next_set(slot, first));
     std::iter::from_fn(move || {
-        let first = union.next_clear(0, end)?;
-        end = union.next_set(0, first).unwrap_or(BlockIndex(union.blocks()));
-        Some(first.0..end.0)
+        while let Some(side) = marked.iter().position(|block| *block == first) {
+            first = bitmap.next_clear(slots[side], first)?;
+            for (block, slot) in marked.iter_mut().zip(slots).filter(|(block, _)| **block < first) {
+                *block = next_set(slot, first);
+            }
+        }
+        let end = marked[0].min(marked[1]);
+        Some(std::mem::replace(&mut first, end).0..end.0)
     })
 }
 
@@ -138,5 +142,17 @@ mod tests {
         }
         assert_eq!(unmarked_runs(&bitmap, [0, 1]).collect::<Vec<_>>(), [5..70, 71..100]);
         assert_eq!(unmarked_runs(&bitmap, [0, 2]).map(|run| (run.start, run.end)).collect::<Vec<_>>(), [(3, 5)]);
+    }
+
+    #[test]
+    fn unmarked_runs_are_maximal_and_cover_the_clear_blocks_of_every_small_bitmap() {
+        for words in (0..64_u64).flat_map(|one| (0..64).map(move |other| [one, other])) {
+            let mut bitmap = Bitmap::new(6, 2);
+            (0..2).for_each(|slot| _ = bitmap.merge_bytes(slot, 0, &words[slot].to_le_bytes()));
+            let runs: Vec<_> = unmarked_runs(&bitmap, [0, 1]).collect();
+            let clear = (0..6).filter(|block| (words[0] | words[1]) >> block & 1 == 0);
+            assert!(runs.iter().cloned().flatten().eq(clear), "{words:?}: {runs:?}");
+            assert!(runs.windows(2).all(|pair| pair[0].end < pair[1].start), "{words:?}: {runs:?}");
+        }
     }
 }
