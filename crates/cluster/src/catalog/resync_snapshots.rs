@@ -22,7 +22,7 @@ pub fn due_resync_snapshot(state: &ClusterState, volume: &str, node: &str) -> Op
     let (set, record) = copy_set(state, volume).zip(state.grants.record(volume))?;
     let entry = state.catalog().volumes.get(volume)?;
     let copy = entry.copies.get(node).filter(|copy| copy.disk.pool.is_some())?;
-    if let Some(forced) = record.forced.iter().find(|it| it.epoch > copy.forced_epoch && it.lost.contains(node)) {
+    if let Some(forced) = record.forced.iter().rfind(|it| it.epoch > copy.forced_epoch && it.lost.contains(node)) {
         let name = format!("before-force-{}-{node}", forced.epoch);
         return (!entry.snapshots.get(&name).is_some_and(|it| it.parts.values().all(|part| part.is_ready)))
             .then_some(name);

@@ -340,18 +340,26 @@ fn copy_keeps_a_snapshot_during_an_asynchronous_resync_and_after_a_force() {
     finish(&mut cluster, "d");
     assert!(cluster.volume("data").snapshots.is_empty());
 
-    let entry = GrantEntry::Force {
-        grantee: cluster.grantee("b"),
-        lost: ["a".into(), "c".into()].into(),
-        version: cluster.state.grants.record("data").unwrap().version,
-        found: [(0, 0)].into(),
-        generations: [(0, 0x4000)].into(),
-        judged: Some(LeaderId::default()),
+    let force = |cluster: &mut Cluster, node| {
+        let record = cluster.state.grants.record("data").unwrap();
+        let entry = GrantEntry::Force {
+            grantee: cluster.grantee(node),
+            lost: record.counted.keys().cloned().collect(),
+            version: record.version,
+            found: [(0, 0)].into(),
+            generations: [(0, 0x4000)].into(),
+            judged: Some(LeaderId::default()),
+        };
+        assert!(cluster.apply(&Entry::Grant { resource: "data".into(), entry }));
     };
-    assert!(cluster.apply(&Entry::Grant { resource: "data".into(), entry }));
+    force(&mut cluster, "b");
+    take(&mut cluster, "a");
+    // The resync of a does not finish. It is forced, serves, and is discarded again.
+    force(&mut cluster, "a");
+    force(&mut cluster, "b");
     take(&mut cluster, "a");
     finish(&mut cluster, "a");
-    assert!(cluster.volume("data").snapshots.keys().eq(["before-force-3-a"]));
-    cluster.edit(|edit, _| delete_snapshot(edit, "data", "before-force-3-a")).unwrap();
+    assert!(cluster.volume("data").snapshots.keys().eq(["before-force-3-a", "before-force-5-a"]));
+    cluster.edit(|edit, _| delete_snapshot(edit, "data", "before-force-5-a")).unwrap();
     assert_eq!(due(&cluster, "a"), None, "the discarded data is gone");
 }
