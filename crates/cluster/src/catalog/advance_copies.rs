@@ -146,10 +146,21 @@ pub(super) fn commit_convert(edit: &mut Edit<'_>, name: &str, mut volume: Volume
         Ok(equal_disks) => equal_disks,
         Err(reason) => return undo(edit, name, &node_list(&volume), &reason),
     };
+    // A disk frees the bitmap slot of a removed copy before it stores the generation of that removal. A pair's disk
+    // without a slot for its peer cannot be attached.
+    if current_generation(edit.state, name) != Some(equal_disks.1) {
+        let reason = "the disks have not recorded the last change of the copies; let the volume run, and try again";
+        return undo(edit, name, &node_list(&volume), reason);
+    }
     volume.is_multi_copy = false;
     volume.options.retain(|key, _| !is_multi_copy_option(key));
     seed(edit, name, &volume, equal_disks, None);
     edit.catalog.volumes.insert(name.into(), volume);
+}
+
+/// The generation that the grant record of a multi-copy volume has reached.
+pub(super) fn current_generation(state: &ClusterState, name: &str) -> Option<u64> {
+    Some(state.grants.copies(name)?.generations(state.grants.record(name)?).current(0).masked())
 }
 
 /// The nodes of a stopped volume's copies and their common generation, if the disks are known to be equal.

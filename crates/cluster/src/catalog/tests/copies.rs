@@ -268,6 +268,16 @@ fn holder_is_removed_only_after_it_has_released_the_grant() {
 
     cluster.set_option("options.quorum", "off");
     cluster.edit(|edit, _| plan_convert(edit, "data")).unwrap();
+    // Disks that have not run since the removal still have an earlier generation.
+    let mut stopped = cluster.clone();
+    let disk = StoppedDisk { generation: stopped.state.grants.record("data").unwrap().current()[&0], is_clean: true };
+    for node in ["b", "c"] {
+        let step = due_steps(&stopped.state, node, "data").remove(0);
+        stopped.record(node, "data", &step, &StepResult::Inspected { disk });
+    }
+    stopped.finish();
+    assert!(stopped.failure().contains("let the volume run") && stopped.volume("data").is_multi_copy);
+
     cluster.finish();
     assert!(copy_set(&cluster.state, "data").is_none() && cluster.volume("data").options.is_empty());
     assert_eq!(cluster.in_sync("data"), ["b", "c"]);

@@ -28,11 +28,12 @@ fn request(name: &str) -> NewVolume {
 }
 
 /// The result of a step that succeeds.
-fn success(step: &Step) -> StepResult {
+fn success(state: &ClusterState, volume: &str, step: &Step) -> StepResult {
     match step {
         Step::BuildDisk { disk, .. } => StepResult::Built { path: format!("/pool/{}", disk.id) },
         Step::InspectStoppedDisk { .. } => {
-            StepResult::Inspected { disk: StoppedDisk { generation: 0x7700, is_clean: true } }
+            let generation = super::advance_copies::current_generation(state, volume).unwrap_or(0x7700);
+            StepResult::Inspected { disk: StoppedDisk { generation, is_clean: true } }
         }
         _ => StepResult::Done,
     }
@@ -141,7 +142,7 @@ impl Cluster {
         if matches!(step, Step::Format { .. }) {
             self.edit(|edit, _| begin_format(edit, node, name)).unwrap();
         }
-        self.record(node, name, &step, &success(&step));
+        self.record(node, name, &step, &success(&self.state, name, &step));
         true
     }
 

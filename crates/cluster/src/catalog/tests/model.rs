@@ -86,7 +86,7 @@ impl Model {
             self.views.insert(node, Arc::new(self.cluster.state.clone()));
         }
         let Some(step) = due_steps(&self.views[node], node, name).into_iter().next() else { return };
-        let (fate, mut result) = (if is_calm { 2 } else { self.below(25) }, success(&step));
+        let (fate, mut result) = (if is_calm { 2 } else { self.below(25) }, success(&self.views[node], name, &step));
         match &step {
             Step::RemoveDisk { disk } if self.running.get(&(node, name)) == Some(&disk.id) => return,
             Step::RemoveDisk { disk } => _ = self.disks.remove(&(node.to_owned(), disk.id)),

@@ -91,7 +91,7 @@ fn create_is_undone_if_a_build_fails_or_a_node_is_lost() {
         } else {
             cluster.record("b", "data", &build, &StepResult::Failed { reason: "no room".into() });
         }
-        cluster.record("b", "data", &build, &success(&build));
+        cluster.record("b", "data", &build, &success(&cluster.state, "data", &build));
         let catalog = cluster.state.catalog();
         assert_eq!((catalog.volumes.len(), catalog.tombstones.len(), services(&cluster).len()), (0, 2, 0));
         assert_eq!(
