@@ -15,6 +15,7 @@ use super::{operate, volumes};
 use crate::cluster::state::ClusterState;
 use crate::config::Resource;
 use crate::manager::Manager;
+use crate::model::state::DiskState;
 use crate::replica::event::Command;
 
 /// Returns the warning that heads every status while a resource is promoted outside the cluster.
@@ -88,6 +89,13 @@ pub(super) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -
     let running = node.require(resource)?;
     if !running.is_multi_copy() {
         running.command(Command::Disconnect { force: true }).await?;
+    }
+    if running.status().await?.volumes.iter().any(|volume| volume.disk == DiskState::Inconsistent) {
+        let message = format!(
+            "{resource} was not promoted: its disk here is Inconsistent, so it is blank or a mixture of old and new blocks. The manager has stopped on this node; serve that data by force, or run `shimai cluster resume`"
+        );
+        let next = Some(format!("primary --force {resource}"));
+        return Err(RequestError::Cluster { message, is_usage: false, next });
     }
     running.command(Command::Primary { force: true }).await?;
     Ok(warning(node).unwrap_or_default())

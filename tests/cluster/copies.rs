@@ -105,6 +105,20 @@ fn verify_names_the_outvoted_copies_and_repair_uses_the_majority() {
 }
 
 #[test]
+fn inconsistent_disk_is_promoted_alone_only_by_force() {
+    let mut lab = CopyLab::unstarted(THREE_COPIES, MAJORITY);
+    lab.sides().for_each(|side| lab.start(side));
+    lab.form_cluster();
+    lab.run(0, "resource create data volume promotable");
+    lab.wait_for_output(2, "dstate data", "Inconsistent");
+    (0..2).for_each(|side| lab.kill(side));
+    lab.wait_for_output(2, "cluster promote data --alone alpha bravo", "its disk here is Inconsistent");
+    assert!(lab.run(2, "role data").starts_with("Secondary"));
+    lab.run(2, "primary --force --yes data");
+    open(&lab, 2).write(0, &[9; 4096]).expect("charlie serves alone");
+}
+
+#[test]
 fn asynchronous_copy_never_holds_writes_and_a_force_there_states_the_loss() {
     let mut lab = CopyLab::unstarted(&[Host::Copy, Host::Copy, Host::Remote], "");
     lab.nodes[0].daemon_arguments = vec!["--http-listen".into(), "127.0.0.1:9942".into()];
