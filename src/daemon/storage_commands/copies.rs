@@ -25,16 +25,16 @@ impl Run<'_> {
         if old.is_none_or(|old| replacement_of(before, name, old) != Some(node)) {
             self.commit_new_host(request).await?;
         }
-        let mut state = self.manager.consensus().latest();
         if catalog::holder(before, name).is_none() {
             return Ok(vec![format!("added {node} to {name}; the change is completed when the volume has a Primary")]);
         }
         if !was_multi_copy {
-            state = self.waiter.until_served(false).await?;
+            self.waiter.until_served(false).await?;
         }
-        if !request.is_diskless {
-            state = self.waiter.until_filled(node).await?;
-        }
+        let state = match request.is_diskless {
+            true => self.waiter.until_connected(node).await?,
+            false => self.waiter.until_filled(node).await?,
+        };
         let mut lines = vec![match old {
             Some(old) => format!("moved the copy of {name} from {old} to {node}"),
             None if request.is_diskless => format!("added {node} to {name} as a diskless host"),

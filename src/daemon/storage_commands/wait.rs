@@ -172,6 +172,25 @@ impl Waiter<'_> {
         .await
     }
 
+    /// Waits until a new diskless host of the serving site has reached a copy, so that it can be promoted.
+    pub(super) async fn until_connected(&self, node: &String) -> Result<Arc<ClusterState>, RequestError> {
+        let name = self.name;
+        self.until(|state| {
+            let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
+            self.check_failures(state, volume, |operation| operation == "start")?;
+            let is_expected = volume.host(node).is_some() && !catalog::is_asynchronous(state, name, node);
+            let services = enabled_services(state, name, volume);
+            let Some(own) = services.first().filter(|_| is_expected) else { return Ok(None) };
+            // The host sets the attribute before it reports its start.
+            let is_barred = state.attribute(node, &effective::diskless_attribute(name)).is_some();
+            match has_reached(state, node, own, "start") && !is_barred {
+                true => Ok(None),
+                false => pending(format!("connecting {node} to the copies of {name}"), [node], false),
+            }
+        })
+        .await
+    }
+
     /// Waits until a host that is leaving has been removed.
     pub(super) async fn until_host_is_removed(&self, node: &str) -> Result<Arc<ClusterState>, RequestError> {
         let name = self.name;
