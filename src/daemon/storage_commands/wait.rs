@@ -181,7 +181,7 @@ impl Waiter<'_> {
             let is_expected = volume.host(node).is_some() && !catalog::is_asynchronous(state, name, node);
             let services = enabled_services(state, name, volume);
             let Some(own) = services.first().filter(|_| is_expected) else { return Ok(None) };
-            // The host sets the attribute before it reports its start.
+            // The host proposes the attribute before it reports its start.
             let is_barred = state.attribute(node, &effective::diskless_attribute(name)).is_some();
             match has_reached(state, node, own, "start") && !is_barred {
                 true => Ok(None),
