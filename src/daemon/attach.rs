@@ -6,13 +6,16 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access};
+
 use super::error::RequestError;
 use super::running::RunningResource;
 use crate::config::{MetaDisk, Volume};
 use crate::control::refusal::ConfigurationRefusal;
 use crate::engine::offline::find_old_end;
 use crate::model::state::{ConnectionState, DiskState};
-use crate::replica::refusal::Refusal;
+use crate::replica::refusal::{Code, Refusal};
 
 /// How often the status is read while the nodes compare their disks. That normally takes one round trip.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -47,4 +50,22 @@ pub(super) async fn grown_disk(resource: &str, volume: &Volume, state_dir: &Path
     let message = format!("{disk}: the disk has grown; its metadata is where it ended at {bytes} bytes");
     let next = format!("check-resize {resource}/{}", volume.number);
     Some(Refusal::configuration(ConfigurationRefusal::NoMetadata, message).next(next))
+}
+
+/// Whether an attach has failed because the disk is failing or full, and not because it is missing, in use or the wrong one.
+pub(super) async fn is_disk_error(error: &RequestError, volume: &Volume) -> bool {
+    let RequestError::Refused(Refusal { code: Code::Configuration(code), .. }) = error else { return false };
+    let Some(paths) = super::settings::backing_paths(volume) else { return false };
+    let path = match code {
+        ConfigurationRefusal::MetadataUnreadable => return true,
+        ConfigurationRefusal::CannotOpenDisk => paths.data,
+        ConfigurationRefusal::CannotOpenMetaDisk => paths.metadata.unwrap_or(paths.data),
+        _ => return false,
+    };
+    // Opening measures and flushes the store, so that can fail with an I/O error too. The refusal does not carry the errno.
+    let is_present = move || match access(&path, AccessFlags::R_OK | AccessFlags::W_OK) {
+        Ok(()) => !path.is_dir(),
+        Err(errno) => matches!(errno, Errno::EIO | Errno::EROFS),
+    };
+    tokio::task::spawn_blocking(is_present).await.unwrap_or(false)
 }

@@ -105,7 +105,7 @@ async fn start(node: Arc<Node>, name: String, manager_link: ManagerLink) -> Resu
         operate::bring_down(&node, &name, &out).await?;
     }
     node.manage(&name, manager_link);
-    operate::bring_up(&node, &config, &name, None, &out).await
+    operate::bring_up_managed(&node, &config, &name, &out).await
 }
 
 async fn stop(node: Arc<Node>, name: String) -> Result<(), RequestError> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
+use super::attach::is_disk_error;
 use super::differences;
 use super::error::RequestError;
 use super::manager_bridge;
@@ -299,7 +300,21 @@ pub(super) async fn bring_up(
     volume: Option<u16>,
     out: &ReplySink,
 ) -> Result<(), RequestError> {
-    let result = async { run(node, config, &node.resolve(config, name)?, volume, out).await }.await;
+    let result = async { run(node, config, &node.resolve(config, name)?, volume, OnDiskError::Fail, out).await }.await;
+    node.record_up_result(name, &result);
+    result
+}
+
+/// Like `bring_up`, for the cluster manager: a volume whose disk has an I/O error comes up Diskless, as if the error had come
+/// just after the start. A failed start would ban the resource from this node, and `attach` could not bring the disk back.
+pub(super) async fn bring_up_managed(
+    node: &Node,
+    config: &Config,
+    name: &str,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
+    let on_error = OnDiskError::StayDiskless;
+    let result = async { run(node, config, &node.resolve(config, name)?, None, on_error, out).await }.await;
     node.record_up_result(name, &result);
     result
 }
@@ -311,9 +326,16 @@ pub(super) async fn bring_up_as(
     wanted: &Resource,
     out: &ReplySink,
 ) -> Result<(), RequestError> {
-    let result = run(node, config, wanted, None, out).await;
+    let result = run(node, config, wanted, None, OnDiskError::Fail, out).await;
     node.record_up_result(&wanted.name, &result);
     result
+}
+
+/// What a start does when a disk has an I/O error while it is being attached.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnDiskError {
+    Fail,
+    StayDiskless,
 }
 
 /// Starts the resource, attaches its disks and connects to its peer. Skips the steps that are already done.
@@ -322,6 +344,7 @@ async fn run(
     config: &Config,
     wanted: &Resource,
     volume: Option<u16>,
+    on_error: OnDiskError,
     out: &ReplySink,
 ) -> Result<(), RequestError> {
     let running = match node.find(&wanted.name) {
@@ -334,7 +357,11 @@ async fn run(
     let selected = running.volumes(volume)?;
     let status = running.status().await?;
     for volume in to_attach(&running, &status).into_iter().filter(|volume| selected.contains(volume)) {
-        attach(&running, volume, false, out).await?;
+        let Err(error) = attach(&running, volume, false, out).await else { continue };
+        if on_error == OnDiskError::Fail || !is_disk_error(&error, &running.resource().volumes[volume]).await {
+            return Err(error);
+        }
+        tracing::error!(resource = running.name(), "starting without the disk: {error}");
     }
     if status.peers.iter().any(|peer| peer.connection == ConnectionState::StandAlone) {
         running.command(Command::Connect { discard_my_data: false, without_undo: false }).await?;

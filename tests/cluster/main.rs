@@ -25,6 +25,7 @@ mod daemon_replacement;
 mod doc_cluster;
 mod drills;
 mod ecosystem;
+mod failed_disks;
 mod failover;
 #[path = "../harness/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]
