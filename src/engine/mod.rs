@@ -34,6 +34,7 @@ mod outbox;
 mod peer;
 mod resource;
 mod resync_order;
+mod send_delay;
 pub(crate) mod shared_port;
 pub mod specification;
 mod stream;

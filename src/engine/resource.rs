@@ -530,6 +530,9 @@ impl ResourceLoop {
         // With protocol A, a write is complete once it has been sent. No write waits for an asynchronous third copy.
         let is_awaited = self.multi_copy.is_none()
             && self.spec.settings.peers.iter().any(|peer| peer.protocol == ReplicationProtocol::A);
+        if self.multi_copy.is_some() {
+            self.links.allow_send_delays(|peer| self.resource.is_asynchronous_link(peer));
+        }
         self.links.pump(self.now, is_awaited, &mut self.ring, &mut self.events);
     }
 

@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::inbox::{Inbox, Plaintext};
 use super::outbox::Outbox;
+use super::send_delay::SendDelay;
 use super::tag::Tag;
 use super::tls_handshakes::{HandshakeResult, HandshakeThread};
 use super::tls_session::TlsSession;
@@ -84,6 +85,7 @@ pub(super) struct Stream {
     pub(super) is_awaited: bool,
     /// The start time of the last send, if it was short.
     short_send_at: Option<Instant>,
+    pub(super) send_delay: SendDelay,
 }
 
 impl Stream {
@@ -101,6 +103,7 @@ impl Stream {
             is_sending: false,
             is_awaited: false,
             short_send_at: None,
+            send_delay: SendDelay::default(),
         }
     }
 
@@ -131,9 +134,9 @@ impl Stream {
             + self.tls_session.as_ref().map_or(0, |tls_session| tls_session.outbox.waiting_bytes())
     }
 
-    /// Whether `pump` would start a send.
+    /// Whether `pump` would start a send that may not be delayed.
     pub(super) fn has_unsent(&self) -> bool {
-        !self.is_sending && self.waiting_bytes() > 0
+        !self.is_sending && self.waiting_bytes() > 0 && !self.send_delay.is_allowed
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -149,7 +152,8 @@ impl Stream {
     pub(super) fn deadline(&self) -> Option<Instant> {
         match self.state {
             StreamState::Draining { earliest, latest } => Some(if self.outbox.is_empty() { earliest } else { latest }),
-            StreamState::Open | StreamState::Ended => None,
+            StreamState::Open => self.send_delay.deadline(),
+            StreamState::Ended => None,
         }
     }
 
@@ -182,7 +186,9 @@ impl Stream {
         tags: (Tag, Tag),
         ring: &mut Ring,
     ) -> Result<(), String> {
-        if let Some(tls_session) = self.tls_session.as_mut().filter(|_| self.state != StreamState::Ended) {
+        let ready_bytes = if self.is_open() && !self.is_sending { self.waiting_bytes() } else { 0 };
+        let is_held = self.send_delay.holds(now, ready_bytes);
+        if let Some(tls_session) = self.tls_session.as_mut().filter(|_| self.state != StreamState::Ended && !is_held) {
             tls_session
                 .encrypt(&mut self.outbox, self.state != StreamState::Open)
                 .map_err(|error| error.to_string())?;
@@ -196,6 +202,7 @@ impl Stream {
             return Ok(());
         }
         if !self.is_sending
+            && !is_held
             && !ring.is_full()
             && let Some(batch) = self.outbox.take_batch()
         {

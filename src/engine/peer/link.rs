@@ -419,7 +419,14 @@ impl PeerLinks {
         }
     }
 
-    /// Whether `pump` would start a send.
+    /// Sets for each peer whether its small sends may be delayed, so that they form batches.
+    pub(in crate::engine) fn allow_send_delays(&mut self, is_allowed: impl Fn(usize) -> bool) {
+        for socket in self.sockets.values_mut() {
+            socket.stream.send_delay.is_allowed = socket.is_known && is_allowed(socket.peer);
+        }
+    }
+
+    /// Whether `pump` would start a send that may not be delayed.
     pub(in crate::engine) fn has_unsent(&self) -> bool {
         self.sockets.values().any(|socket| socket.stream.has_unsent())
     }

@@ -28,6 +28,20 @@ impl OwnLag {
 }
 
 impl Resource {
+    /// True if the link to a peer joins the Primary and an asynchronous copy that needs no resync. Nothing waits for its
+    /// packets, so a short delay only adds to the lag.
+    pub(crate) fn is_asynchronous_link(&self, peer: usize) -> bool {
+        let peer = PeerIndex(peer);
+        if self.role == Role::Primary {
+            return !self.is_awaited(peer) && self.is_synchronized(peer);
+        }
+        let is_mirrored = |volume: &CopyVolume| {
+            let session = volume.session.filter(|it| it.peer == peer && it.stage == CopyStage::Synchronized);
+            session.is_some_and(|it| !self.is_synchronous(it))
+        };
+        !self.copies.members.required.contains(self.settings.node_id) && self.copies.volumes.iter().all(is_mirrored)
+    }
+
     /// On the Primary, the lag of a peer's copy.
     pub(super) fn peer_lag(&self, peer: PeerIndex, now: Instant) -> Option<Duration> {
         if self.is_synchronized(peer) {
