@@ -195,8 +195,7 @@ fn asynchronous_copy_lags_keeps_an_image_during_its_resync_and_takes_over() {
     assert!(lab.ok(0, "snapshot create data near").contains("its copy is asynchronous"));
     assert!(lab.ok(0, "volume move-site data charlie").contains("served by charlie"));
     writer.wait_for(50, WAIT_TIMEOUT);
-    // The volume is busy while a node of the former site takes the snapshot before its resync.
-    lab.wait_for_output(1, "volume move-site data alpha", "the site of alpha serves data");
+    assert!(lab.ok(1, "volume move-site data alpha").contains("the site of alpha serves data"));
     lab.finish(writer);
 
     lab.fill("data", 3);

@@ -33,13 +33,17 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long this member may take to apply an entry that the leader has applied.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a change waits for a [transient](CatalogError::is_transient) obstacle, which normally lasts less than a second.
+const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(30);
+
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 type Change<'a> = &'a mut (dyn FnMut(&mut Edit<'_>) -> Result<(), CatalogError> + Send);
 
 impl Manager {
     /// Runs `change` on the latest state, and commits the result exactly once. After a conflict with another change, it runs `change`
-    /// again on the newer state. Returns when this member has applied the result.
+    /// again on the newer state. It does that for a limited time after a [transient](CatalogError::is_transient) error too. Returns
+    /// when this member has applied the result.
     ///
     /// # Errors
     /// `change` has failed, there is no quorum, or a member does not support the catalog. The message says so if the outcome is unknown.
@@ -49,8 +53,24 @@ impl Manager {
     ) -> Result<T, CatalogError> {
         let mut value = None;
         let mut run = |edit: &mut Edit<'_>| change(edit).map(|result| value = Some(result));
-        self.update_catalog_boxed(&mut run).await?;
+        let since = Instant::now();
+        while let Err(error) = self.update_catalog_boxed(&mut run).await {
+            // The turn is free meanwhile, because this member may have to record the end of the obstacle.
+            Self::wait_if_transient(error, since).await?;
+        }
         Ok(value.expect("the change has succeeded"))
+    }
+
+    /// Pauses before the next attempt of a change that was first tried at `since`.
+    ///
+    /// # Errors
+    /// Returns `error` if it is not [transient](CatalogError::is_transient), or has lasted too long.
+    pub async fn wait_if_transient(error: CatalogError, since: Instant) -> Result<(), CatalogError> {
+        if !error.is_transient || since.elapsed() >= TRANSIENT_TIMEOUT {
+            return Err(error);
+        }
+        sleep(RETRY_DELAY).await;
+        Ok(())
     }
 
     fn update_catalog_boxed<'a>(&'a self, change: Change<'a>) -> Boxed<'a, Result<(), CatalogError>> {

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
 use super::probe::{self, Needs};
 use super::volume::{Outcome, Run, node_list};
 use super::wait::Waiter;
@@ -157,26 +159,18 @@ pub(super) async fn replacement_offers(
 
 /// Runs `node evacuate`: plans every volume on trial, and then changes one after the other.
 pub(super) async fn evacuate(node: &Node, manager: &Arc<Manager>, old: &str, out: &ReplySink) -> Outcome {
-    let state = manager.writable_state().await?;
-    let names = state.catalog().volumes.iter().filter(|(_, volume)| volume.host(old).is_some()).map(|(name, _)| name);
-    let names: Vec<&String> = names.collect();
-    if names.is_empty() && !state.members.contains_key(old) {
-        return Err(CatalogError::usage(format!("there is no node {old:?} in this cluster")).next("node list").into());
-    }
-    // One edit for all, so that the disks of earlier volumes count against the free space.
-    let (mut trial, mut changes) = (Edit::new(&state, Timestamp::default(), 0), Vec::new());
-    for name in names {
-        let change = plan_evacuation(manager, &mut trial, name, old).await.map_err(|mut error| {
-            error.message = format!("cannot evacuate {old}, and nothing was changed: {}", error.message);
-            error
-        });
-        changes.push((name, change?));
-    }
-    for (name, replacement) in changes {
+    let since = Instant::now();
+    let changes = loop {
+        match plan_evacuations(manager, old).await {
+            Ok(changes) => break changes,
+            Err(error) => Manager::wait_if_transient(error, since).await?,
+        }
+    };
+    for (name, replacement) in &changes {
         let waiter = Waiter { node, out, name, before: manager.writable_state().await? };
         let run = Run { manager: Arc::clone(manager), waiter };
         let lines = match replacement {
-            Some(request) => run.add_copy(&request).await?,
+            Some(request) => run.add_copy(request).await?,
             None => run.remove_copy(old).await?,
         };
         for line in lines {
@@ -189,6 +183,26 @@ pub(super) async fn evacuate(node: &Node, manager: &Arc<Manager>, old: &str, out
         return Err(CatalogError::new(message).next(format!("why {name}")).into());
     }
     Ok(vec![format!("no volume of the cluster's log has {old} as a host")])
+}
+
+/// Plans the removal of `old` from all its volumes on trial.
+async fn plan_evacuations(manager: &Arc<Manager>, old: &str) -> Result<Vec<(String, Option<NewCopy>)>, CatalogError> {
+    let state = manager.writable_state().await?;
+    let names = state.catalog().volumes.iter().filter(|(_, volume)| volume.host(old).is_some()).map(|(name, _)| name);
+    let names: Vec<&String> = names.collect();
+    if names.is_empty() && !state.members.contains_key(old) {
+        return Err(CatalogError::usage(format!("there is no node {old:?} in this cluster")).next("node list"));
+    }
+    // One edit for all, so that the disks of earlier volumes count against the free space.
+    let (mut trial, mut changes) = (Edit::new(&state, Timestamp::default(), 0), Vec::new());
+    for name in names {
+        let change = plan_evacuation(manager, &mut trial, name, old).await.map_err(|mut error| {
+            error.message = format!("cannot evacuate {old}, and nothing was changed: {}", error.message);
+            error
+        });
+        changes.push((name.clone(), change?));
+    }
+    Ok(changes)
 }
 
 /// Plans the removal of `old` from one volume on trial. Returns the replacement, or `None` if the host needs none.

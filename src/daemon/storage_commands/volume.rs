@@ -185,7 +185,9 @@ impl Run<'_> {
     async fn grow(&self, size: u64) -> Outcome {
         let name = self.waiter.name;
         let offers = self.offers_for_copies(false).await?;
-        catalog::plan_grow(&mut Edit::new(&self.waiter.before, Timestamp::default(), 0), name, size, &offers)?;
+        let trial =
+            catalog::plan_grow(&mut Edit::new(&self.waiter.before, Timestamp::default(), 0), name, size, &offers);
+        trial.err().filter(|error| !error.is_transient).map_or(Ok(()), Err)?;
         self.check_file_system_can_grow().await?;
         if let Some(id) = self.manager.update_catalog(|edit| catalog::plan_grow(edit, name, size, &offers)).await? {
             self.finish(id, &OperationKind::Grow).await?;

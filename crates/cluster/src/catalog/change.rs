@@ -12,6 +12,7 @@ use super::create::{
     check_has_source, check_node, check_pool, check_pool_on, check_room, check_unused_name, finished_snapshot,
     is_finished, new_operation, source_on,
 };
+use super::resync_snapshots::check_snapshots_are_finished;
 use super::size::checked_size;
 use super::{
     Catalog, CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress,
@@ -289,13 +290,10 @@ pub(super) fn begin(edit: &mut Edit<'_>, name: &str, operation: Operation) -> Re
 /// A copy of the record of a volume that has no operation and no unfinished snapshot.
 pub(super) fn idle_volume(edit: &Edit<'_>, name: &str) -> Result<Volume, CatalogError> {
     let volume = edit.catalog.volume(name)?;
-    let command = match &volume.operation {
-        Some(operation) => operation.kind.command(),
-        None if !volume.snapshots.values().all(is_finished) => "snapshot create",
-        None => return Ok(volume.clone()),
-    };
-    let message = format!("{name} is busy with `shimai {command}`; try again when that has finished");
-    Err(CatalogError::new(message).next(format!("volume show {name}")))
+    match &volume.operation {
+        Some(operation) => Err(CatalogError::busy(name, operation.kind.command())),
+        None => check_snapshots_are_finished(name, volume).map(|()| volume.clone()),
+    }
 }
 
 fn check_formatted(name: &str, volume: &Volume) -> Result<(), CatalogError> {

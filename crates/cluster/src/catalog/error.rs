@@ -18,19 +18,28 @@ pub struct CatalogError {
     pub next: Option<String>,
     /// Whether only the operator's input caused the error.
     pub is_usage: bool,
+    /// Whether the cause is a short task of the cluster itself, so that the command should wait and try again.
+    #[serde(skip)]
+    pub is_transient: bool,
 }
 
 impl CatalogError {
     /// An error that the state of the cluster caused.
     #[must_use]
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), next: None, is_usage: false }
+        Self { message: message.into(), next: None, is_usage: false, is_transient: false }
     }
 
     /// An error in the operator's input.
     #[must_use]
     pub fn usage(message: impl Into<String>) -> Self {
         Self { is_usage: true, ..Self::new(message) }
+    }
+
+    /// The refusal of a change of the volume `name` while another command is changing it.
+    pub(super) fn busy(name: &str, command: &str) -> Self {
+        let message = format!("{name} is busy with `shimai {command}`; try again when that has finished");
+        Self::new(message).next(format!("volume show {name}"))
     }
 
     /// Adds the command to suggest, without the program's name.

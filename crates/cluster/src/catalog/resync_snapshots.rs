@@ -8,13 +8,15 @@
 //! Nothing writes to the disk at that time, so the snapshot is `Taken` from the start and needs no Primary.
 
 use super::copy_set::last_forced_epoch;
+use super::create::is_finished;
 use super::{
-    CatalogError, Disk, Edit, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, copy_set, delete_snapshot,
+    CatalogError, Disk, Edit, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, Volume, copy_set, delete_snapshot,
 };
 use crate::state::ClusterState;
 
 /// The start of the names of the snapshots that last only for one resync.
 pub(super) const RESYNC_PREFIX: &str = "before-resync-";
+const FORCE_PREFIX: &str = "before-force-";
 
 /// The name of the snapshot that `node` has to take before a resync, if any.
 #[must_use]
@@ -23,7 +25,7 @@ pub fn due_resync_snapshot(state: &ClusterState, volume: &str, node: &str) -> Op
     let entry = state.catalog().volumes.get(volume)?;
     let copy = entry.copies.get(node).filter(|copy| copy.disk.pool.is_some())?;
     if let Some(forced) = record.forced.iter().rfind(|it| it.epoch > copy.forced_epoch && it.lost.contains(node)) {
-        let name = format!("before-force-{}-{node}", forced.epoch);
+        let name = format!("{FORCE_PREFIX}{}-{node}", forced.epoch);
         return (!entry.snapshots.get(&name).is_some_and(|it| it.parts.values().all(|part| part.is_ready)))
             .then_some(name);
     }
@@ -52,6 +54,22 @@ pub fn begin_resync_snapshot(edit: &mut Edit<'_>, volume: &str, node: &str, part
     let snapshot = Snapshot { id, at, size: entry.size, state: SnapshotState::Taken, parts, ..Snapshot::default() };
     entry.snapshots.insert(name, snapshot);
     Ok(true)
+}
+
+/// Refuses a change of a volume that has an unfinished snapshot. The error is transient if only a resync waits for that.
+pub(super) fn check_snapshots_are_finished(name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    let mut result = Ok(());
+    for (snapshot, record) in volume.snapshots.iter().filter(|(_, record)| !is_finished(record)) {
+        let has_prefix = [RESYNC_PREFIX, FORCE_PREFIX].iter().any(|prefix| snapshot.starts_with(prefix));
+        let node = record.parts.keys().find(|node| volume.is_multi_copy && has_prefix && snapshot.ends_with(*node));
+        let Some(node) = node else { return Err(CatalogError::busy(name, "snapshot create")) };
+        let message = format!(
+            "cannot change {name}: {node} is still taking the snapshot {name}@{snapshot} before its resync; check the pool there, and try again"
+        );
+        result =
+            Err(CatalogError { is_transient: true, ..CatalogError::new(message).next(format!("volume show {name}")) });
+    }
+    result
 }
 
 /// Whether [`finish_resync`] has anything to do.

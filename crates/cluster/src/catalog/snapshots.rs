@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use super::create::is_finished;
-use super::resync_snapshots::RESYNC_PREFIX;
+use super::resync_snapshots::{RESYNC_PREFIX, check_snapshots_are_finished};
 use super::{
     CatalogError, DiskId, Edit, Failure, MountState, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, check_name,
     copy_set, holder, is_in_sync, is_online,
@@ -59,13 +59,12 @@ pub fn request_snapshot(
             Some("volume create")
         }
         None if record.needs_resize => Some("volume grow"),
-        None if !record.snapshots.values().all(is_finished) => Some("snapshot create"),
         None => None,
     };
     if let Some(command) = busy_with {
-        let message = format!("{volume} is busy with `shimai {command}`; try again when that has finished");
-        return Err(CatalogError::new(message).next(format!("volume show {volume}")));
+        return Err(CatalogError::busy(volume, command));
     }
+    check_snapshots_are_finished(volume, &record)?;
     if record.snapshots.len() >= SNAPSHOTS_MAX {
         let message = format!("{volume} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete one");
         return Err(CatalogError::new(message).next(format!("snapshot list {volume}")));

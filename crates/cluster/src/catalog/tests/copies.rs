@@ -315,6 +315,33 @@ fn rollback_stops_the_diskless_hosts_and_keeps_the_sites() {
 }
 
 #[test]
+fn snapshot_before_a_resync_is_a_transient_obstacle_that_names_its_node() {
+    let mut cluster = Cluster::with_copies(3);
+    cluster.add(&NewCopy { is_asynchronous: true, ..on("d") });
+    let mut of_operator = cluster.clone();
+    of_operator.edit(|edit, _| request_snapshot(edit, "data", "s", false)).unwrap();
+    let error = of_operator.remove("c").unwrap_err();
+    assert!(!error.is_transient && error.message.contains("busy with `shimai snapshot create`"), "{error}");
+
+    let begin = |edit: &mut Edit<'_>, _: &NodeOffers| {
+        let disk = edit.new_disk("data", DEFAULT_POOL);
+        begin_resync_snapshot(edit, "data", "d", &disk).map(|_| disk.id)
+    };
+    let disk = cluster.edit(begin).unwrap();
+    let snapshot = cluster.edit(|edit, _| request_snapshot(edit, "data", "s", false));
+    for error in [snapshot.unwrap_err(), cluster.remove("c").unwrap_err()] {
+        assert!(error.is_transient, "{error}");
+        assert!(error.message.contains("d is still taking the snapshot data@before-resync-d"), "{error}");
+    }
+    let finish = |edit: &mut Edit<'_>, _: &NodeOffers| {
+        record_part(edit, "data", disk, &Ok("/part".into()));
+        Ok(())
+    };
+    cluster.edit(finish).unwrap();
+    cluster.remove("c").unwrap();
+}
+
+#[test]
 fn copy_keeps_a_snapshot_during_an_asynchronous_resync_and_after_a_force() {
     let mut cluster = Cluster::with_copies(3);
     cluster.add(&NewCopy { is_asynchronous: true, ..on("d") });
