@@ -79,6 +79,34 @@ fn writes_wait_below_the_minimum_or_fail_with_io_error() {
 }
 
 #[test]
+fn force_below_the_minimum_is_refused_on_the_primary_and_works_after_a_demotion() {
+    let mut lab = CopyLab::unstarted(THREE_COPIES, MAJORITY).started();
+    let writer = lab.writer(458);
+    (1..3).for_each(|side| drop(lab.run(side, "detach data")));
+    lab.wait_for_output(0, "why data", "fewer than 2 copies are in sync and reachable");
+    lab.assert_refused(0, "primary --force --yes data", "next: shimai resource meta data target-role=Unpromoted");
+    lab.run(0, "resource meta data target-role=Unpromoted");
+    lab.wait_for_output(0, "status", "Unpromoted: [ alpha bravo charlie ]");
+    lab.run(0, "primary --force --yes data");
+    lab.run(0, "resource meta data target-role=Started");
+    writer.wait_for(50, WAIT_TIMEOUT);
+    lab.finish(writer);
+}
+
+#[test]
+fn role_moves_from_a_forced_node_that_a_constraint_bans() {
+    let mut lab = CopyLab::unstarted(THREE_COPIES, "");
+    lab.sides().for_each(|side| lab.start(side));
+    lab.form_cluster();
+    lab.run(0, "resource create data volume promotable");
+    lab.run(0, "constraint location add likes-bravo data-clone bravo INFINITY role=Promoted");
+    lab.run(0, "constraint location add not-alpha data-clone alpha -INFINITY role=Promoted");
+    lab.run(0, "primary --force data");
+    lab.wait_served_by(1);
+    lab.check_copies();
+}
+
+#[test]
 fn verify_names_the_outvoted_copies_and_repair_uses_the_majority() {
     let mut lab = CopyLab::unstarted(THREE_COPIES, MAJORITY).started();
     assert!(lab.run(0, "verify --wait data").contains("no differences between alpha, bravo, charlie"));

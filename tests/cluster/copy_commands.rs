@@ -98,6 +98,18 @@ fn three_copies_stay_redundant_after_a_failover_and_refuse_bad_changes() {
 }
 
 #[test]
+fn force_on_a_primary_below_the_minimum_names_the_option_that_resumes_writes() {
+    let lab = VolumeLab::new();
+    lab.ok(0, &format!("{CREATE} --copies 3"));
+    let (primary, writer) = (lab.primary("data"), lab.writer());
+    (1..3).for_each(|other| drop(lab.ok((primary + other) % 3, "detach data")));
+    lab.wait_for_output(primary, "why data", "fewer than 2 copies are in sync and reachable");
+    lab.assert_refused(primary, "primary --force --yes data", "next: shimai volume set data quorum=off");
+    lab.ok(primary, "volume set data quorum=off");
+    writer.wait_for(50, WAIT_TIMEOUT);
+}
+
+#[test]
 fn three_copies_are_grown_rolled_back_cloned_and_repaired() {
     let lab = VolumeLab::new();
     lab.ok(0, &format!("{CREATE} --copies 3"));
@@ -193,6 +205,11 @@ fn asynchronous_copy_lags_keeps_an_image_during_its_resync_and_takes_over() {
     lab.fill("data", 0);
     let writer = lab.writer();
     assert!(lab.ok(0, "snapshot create data near").contains("its copy is asynchronous"));
+    lab.ok(0, "constraint location rule data-clone score=-INFINITY role=Promoted id=home #uname eq charlie");
+    lab.assert_refused(0, "volume move-site data charlie", "next: shimai constraint remove home");
+    lab.assert_refused(2, "primary --force --yes data", "next: shimai constraint remove home");
+    lab.ok(0, "constraint remove home");
+    lab.ok(0, "constraint location add likes-alpha data-clone alpha INFINITY role=Promoted");
     assert!(lab.ok(0, "volume move-site data charlie").contains("served by charlie"));
     writer.wait_for(50, WAIT_TIMEOUT);
     assert!(lab.ok(1, "volume move-site data alpha").contains("the site of alpha serves data"));

@@ -47,6 +47,18 @@ pub const VETO_ATTRIBUTE: &str = "#veto";
 /// The promotion score of a replica that lacks data. No location score outweighs it.
 pub(super) const OUT_OF_SYNC_SCORE: &str = "-INFINITY";
 
+/// The name of the derived node attribute that limits the promotion of a volume in a way that no location score outweighs.
+/// Its value is [`NEVER_PROMOTED`] or [`PROMOTED_LAST`].
+pub(crate) fn promotion_limit_attribute(service: &str) -> String {
+    format!("#promotion-limit-{service}")
+}
+
+/// The node has no promotion score, and would not get the grant.
+pub(crate) const NEVER_PROMOTED: &str = "never";
+
+/// The node is promoted only if no other one can be.
+pub(crate) const PROMOTED_LAST: &str = "last";
+
 /// The name of the node attribute that marks a node's in-sync copy of `resource` as unable to serve.
 #[must_use]
 pub fn diskless_attribute(resource: &str) -> String {
@@ -121,6 +133,12 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
         node.attributes.insert("standby".into(), "on".into());
     }
     for (service, resource) in state.configuration().map(granted_volumes).unwrap_or_default() {
+        if state.grants.record(&resource).is_none_or(|record| record.counted.is_empty()) {
+            let score = format!("master-{service}");
+            for node in status.nodes.values_mut().filter(|node| !node.attributes.contains_key(&score)) {
+                node.attributes.insert(promotion_limit_attribute(&service), NEVER_PROMOTED.into());
+            }
+        }
         if copies::set_scores(state, &mut status, &service, &resource) {
             continue;
         }
@@ -344,7 +362,10 @@ pub(super) mod tests {
 
     #[test]
     fn volume_without_a_record_is_probed_and_started_but_not_promoted() {
-        let state = state("property set stonith-enabled=false\nresource create data volume promotable\n");
+        let state = state(
+            "property set stonith-enabled=false\nresource create data volume promotable\n\
+             constraint location add likes-b data-clone b INFINITY role=Promoted\n",
+        );
         let planned = planned(&state);
         for wanted in ["probe data on a", "probe data on b", "start data on a", "start data on b"] {
             assert!(planned.iter().any(|action| action == wanted), "{wanted} is missing: {planned:#?}");

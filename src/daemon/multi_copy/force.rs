@@ -7,12 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::catalog::{self, CatalogError, Edit, GrantChange};
+use crate::cluster::effective;
+use crate::cluster::status::Timestamp;
 use crate::control::{Request, Response};
 use crate::daemon::error::RequestError;
 use crate::daemon::node::Node;
 use crate::daemon::running::RunningResource;
 use crate::daemon::server::ReplySink;
 use crate::daemon::{cluster, operate};
+use crate::io::clock;
 use crate::model::copies::CopySet;
 use crate::model::state::{DiskState, Role};
 
@@ -38,6 +41,7 @@ pub(in crate::daemon) async fn force(
         let message = format!("this node has no copy of {name}; force the node that has the data to keep");
         return Err(RequestError::Cluster { message, is_usage: false, next: Some(format!("status {name}")) });
     }
+    check_force_has_effect(node, &running).await?;
     record_rules(node, request, Some(&running)).await?;
     cluster::force(node, name).await?;
     out.set_waiting_for(format!("the promotion of {name}"));
@@ -48,6 +52,33 @@ pub(in crate::daemon) async fn force(
         .await;
     }
     Ok(())
+}
+
+/// Refuses a force after which the resource would still not serve: constraints ban this site, or this node holds the grant already.
+/// Only a new grant waives the minimum, and a holder that is alive gets none.
+async fn check_force_has_effect(node: &Node, running: &RunningResource) -> Result<(), RequestError> {
+    let (name, Some(manager)) = (running.name(), node.try_manager()) else { return Ok(()) };
+    let state = manager.consensus().latest();
+    catalog::check_site_is_allowed(&state, name, node.name(), Timestamp(clock::time_of_day().as_secs()))?;
+    let is_holder = catalog::holder(&state, name) == Some(node.name());
+    let Some(status) = running.copy_status().await?.filter(|status| is_holder && status.lacks_quorum) else {
+        return Ok(());
+    };
+    let minimum = status.minimum;
+    let error = if state.catalog().volumes.contains_key(name) {
+        CatalogError::new(format!(
+            "{name} is Primary here already, and its writes wait for {minimum} copies; bring a copy back, or lower the minimum"
+        ))
+        .next(format!("volume set {name} quorum=off"))
+    } else {
+        let service = catalog::volume_service(&effective::written(&state), name).unwrap_or_else(|| name.to_owned());
+        CatalogError::new(format!(
+            "{name} is Primary here already, and its writes wait for {minimum} copies; bring a copy back, or demote it, force it \
+             again, and set target-role=Started"
+        ))
+        .next(format!("resource meta {service} target-role=Unpromoted"))
+    };
+    Err(error.into())
 }
 
 /// Makes the grant record of a `.res` resource follow the same rules as the running resource.

@@ -9,8 +9,8 @@ use super::copy_set::{configured_minimum, new_host, single_site, with_current_mi
 use super::create::{candidates, check_node, check_pool, check_pool_on, check_room, check_schedulable, new_operation};
 use super::resync_snapshots::RESYNC_PREFIX;
 use super::{
-    CatalogError, Edit, GrantChange, NewCopy, NodeOffers, OperationKind, Progress, Source, Stage, Volume, copy_set,
-    is_filled, is_in_sync, is_leaving, is_online,
+    CatalogError, Edit, GrantChange, NewCopy, NodeOffers, OperationKind, Progress, Source, Stage, Volume,
+    check_site_is_allowed, copy_set, is_filled, is_in_sync, is_leaving, is_online,
 };
 use crate::state::ClusterState;
 use shimai_model::copies::CopySet;
@@ -308,7 +308,7 @@ fn check_enough_remain(
 /// The Primary then adds that site's copies to the in-sync set, and the scheduler moves the role. No write is lost.
 ///
 /// # Errors
-/// The node is no host, its site has too few usable copies, or the volume is busy.
+/// The node is no host, its site has too few usable copies or is banned, or the volume is busy.
 pub fn plan_move_site(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<u8, CatalogError> {
     let (state, volume) = (edit.state, idle_volume(edit, name)?);
     let Some(mut set) = copy_set(state, name).filter(|set| set.hosts.values().any(|it| it.site != set.site)).cloned()
@@ -329,6 +329,7 @@ pub fn plan_move_site(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<u8,
         );
         return Err(CatalogError::new(message).next(show(name)));
     }
+    check_site_is_allowed(state, name, node, edit.now)?;
     check_managed(edit, name, &volume)?;
     set.site = site;
     edit.change_grant(name, GrantChange::SetCopies { set });

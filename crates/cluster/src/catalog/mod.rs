@@ -51,6 +51,7 @@ pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, plan_create};
 pub use edit::Edit;
 pub use error::{CatalogError, check_name};
 pub use interval::{format_interval, parse_interval};
+pub use placement::check_site_is_allowed;
 pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
 pub use resources::{address_service, check_volumes_are_kept, mount_service, volume_service};
 pub use resync_snapshots::{begin_resync_snapshot, due_resync_snapshot, finish_resync, has_resync_to_finish};

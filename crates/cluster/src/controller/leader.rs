@@ -6,7 +6,7 @@
 //!
 //! This state is valid for one leader term only. Everything durable is in the cluster log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use std::time::Duration;
 use super::planning::{ComputedPlan, PlanRequest, Planning};
 use super::policy::PolicyState;
 use super::{Action, Contact, Controller, LeaderTerm, LogLevel};
+use crate::catalog::is_online;
 use crate::commands::ConfigurationChange;
 use crate::execution::in_flight::InFlight;
 use crate::execution::transition;
@@ -87,6 +88,8 @@ struct PendingPromotion {
     node: String,
     /// The request that is sent to the node once it has the grant.
     request: NodeRequest,
+    /// When the wait began.
+    since: Instant,
     /// When the wait times out and the plan is abandoned.
     deadline: Instant,
 }
@@ -547,15 +550,16 @@ impl Controller {
                 .pending_promotions
                 .iter()
                 .position(|promotion| promotion.request.ticket == node_request.ticket);
-            let until = match position.map(|position| leader_state.pending_promotions.remove(position)) {
-                Some(earlier) => earlier.deadline,
-                None => self.now + GRANT_TIMEOUT,
+            let (since, until) = match position.map(|position| leader_state.pending_promotions.remove(position)) {
+                Some(earlier) => (earlier.since, earlier.deadline),
+                None => (self.now, self.now + GRANT_TIMEOUT),
             };
             leader_state.pending_promotions.push(PendingPromotion {
                 service: call.service.clone(),
                 resource,
                 node,
                 request: node_request,
+                since,
                 deadline: until,
             });
         }
@@ -581,6 +585,18 @@ impl Controller {
         late.into_iter().for_each(|promotion| self.abandon_promotion(promotion));
     }
 
+    /// Ends the wait of the promotions that an online holder has blocked for a whole lease with its renewals. The plan does not
+    /// know of that holder, for example after a forced grant on a node that a constraint avoids, and would never demote it.
+    fn expire_blocked_promotions(&mut self, holder: &str, renewed: &BTreeMap<String, u64>) {
+        let Some(leader_state) = self.leader_state.as_mut().filter(|_| is_online(&self.state, holder)) else { return };
+        for promotion in &mut leader_state.pending_promotions {
+            let is_blocked = promotion.node != holder && renewed.contains_key(&promotion.resource);
+            if is_blocked && self.now.since(promotion.since) >= self.timing.lease() {
+                promotion.deadline = self.now;
+            }
+        }
+    }
+
     fn abandon_promotion(
         &mut self,
         PendingPromotion { service, resource, node, request: node_request, .. }: PendingPromotion,
@@ -589,8 +605,7 @@ impl Controller {
         self.log(LogLevel::Warn, format!("{reason}; computing a new plan"));
         // A node that got the grant for an aborted plan is serving, but no plan would demote it. A probe reveals that.
         let holder = self.state.grants.record(&resource).and_then(|record| record.holder.as_ref());
-        let is_online = |name: &String| self.state.status.nodes.get(name).is_some_and(|it| it.is_member);
-        if let Some(holder) = holder.map(|it| it.node.clone()).filter(is_online) {
+        if let Some(holder) = holder.map(|it| it.node.clone()).filter(|node| is_online(&self.state, node)) {
             self.report(Report::Cleanup { service: Some(service), node: Some(holder) });
         }
         self.drive_grants(LeaderEvent::Want { resource, node: None });
@@ -606,6 +621,7 @@ impl Controller {
             match action {
                 LeaderAction::Confirm { round } => self.actions.push(Action::Confirm(round)),
                 LeaderAction::Answer { node, answer: reply } => {
+                    self.expire_blocked_promotions(&node, &reply.grants);
                     self.actions.push(Action::Answer { node, answer: reply })
                 }
                 LeaderAction::Propose { resource, entry } => self.actions.push(Action::Grant { resource, entry }),

@@ -1,10 +1,10 @@
 //! The promotion scores of a multi-copy resource.
 //!
 //! As with two copies, only the in-sync set can be promoted, and a node that has not restarted is preferred. A diskless
-//! host can be promoted beside such a node. The scores also move the role off a leaving host, and to the site that should
-//! serve.
+//! host can be promoted beside such a node. A leaving host, or one outside the site that should serve, is promoted
+//! last. That moves the role, but leaves it in place if a constraint keeps it from every better host.
 
-use super::{OUT_OF_SYNC_SCORE, VETO_ATTRIBUTE, diskless_attribute};
+use super::{OUT_OF_SYNC_SCORE, PROMOTED_LAST, VETO_ATTRIBUTE, diskless_attribute, promotion_limit_attribute};
 use crate::commands::draft;
 use crate::configuration::Configuration;
 use crate::grants::{CopyRecord, Record};
@@ -44,11 +44,13 @@ struct Verdict {
     /// `None` forbids the promotion.
     score: Option<u32>,
     note: Option<&'static str>,
+    /// Whether any other node that can be promoted is preferred.
+    is_last: bool,
 }
 
 impl Verdict {
     fn never(note: Option<&'static str>) -> Self {
-        Self { score: None, note }
+        Self { score: None, note, is_last: false }
     }
 }
 
@@ -72,11 +74,13 @@ pub(crate) fn set_scores(state: &ClusterState, status: &mut Status, service: &st
     let volume = Volume { state, status, service, barred_attribute: diskless_attribute(resource), record, copies };
     let best = record.counted.keys().filter(|node| volume.can_take_over(node)).map(|node| volume.rank(node)).max();
     let verdicts: Vec<Verdict> = status.nodes.keys().map(|node| volume.verdict(node, best)).collect();
-    for (node, Verdict { score, note }) in status.nodes.values_mut().zip(verdicts) {
+    for (node, Verdict { score, note, is_last }) in status.nodes.values_mut().zip(verdicts) {
         let score = score.map_or_else(|| OUT_OF_SYNC_SCORE.to_owned(), |score| score.to_string());
         node.attributes.insert(format!("master-{service}"), score);
         node.attributes.remove(&note_attribute(service));
         node.attributes.extend(note.map(|note| (note_attribute(service), note.to_owned())));
+        node.attributes.remove(&promotion_limit_attribute(service));
+        node.attributes.extend(is_last.then(|| (promotion_limit_attribute(service), PROMOTED_LAST.to_owned())));
     }
     true
 }
@@ -85,11 +89,9 @@ impl Volume<'_> {
     /// The verdict on `node`. `best` is the highest rank among the members that can take over.
     fn verdict(&self, node: &str, best: Option<(bool, bool)>) -> Verdict {
         let (verdict, rank) = (self.eligibility(node), self.rank(node));
-        match best.filter(|best| verdict.score.is_some() && *best > rank) {
-            Some((is_in_site, _)) if is_in_site != rank.0 => Verdict::never(Some(OTHER_SITE_NOTE)),
-            Some(_) => Verdict::never(Some(LEAVING_NOTE)),
-            None => verdict,
-        }
+        let Some((is_in_site, _)) = best.filter(|best| verdict.score.is_some() && *best > rank) else { return verdict };
+        let note = if is_in_site == rank.0 { LEAVING_NOTE } else { OTHER_SITE_NOTE };
+        Verdict { note: Some(note), is_last: true, ..verdict }
     }
 
     /// Whether a host is in the site that should serve, and whether it stays. A higher rank takes the role from a lower one.
@@ -127,11 +129,10 @@ impl Volume<'_> {
             (false, false) if self.has_restarted(node) => RESTARTED,
             (false, false) => IN_SYNC + bonus,
         };
-        Verdict { score: Some(score), note: host.is_diskless.then_some(DISKLESS_NOTE) }
+        Verdict { score: Some(score), note: host.is_diskless.then_some(DISKLESS_NOTE), is_last: false }
     }
 
-    /// True if a plan would promote this member without losing a write. Only then may it cost another host the role: a
-    /// volume without a holder could not even drop the member that is in the way.
+    /// True if this member could be promoted without losing a write. Only then may it cost another host the role.
     fn can_take_over(&self, node: &str) -> bool {
         let Some(status) = self.status.nodes.get(node).filter(|status| status.is_member) else { return false };
         let is_running = status.history.get(self.service).is_some_and(|records| is_active(records));

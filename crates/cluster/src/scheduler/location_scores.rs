@@ -13,6 +13,7 @@ use crate::status::Timestamp;
 /// The score that a location constraint gives a service on one node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LocationScore<'a> {
+    id: &'a str,
     pub(super) service: &'a str,
     pub(super) node: NodeIndex,
     pub(super) score: Score,
@@ -24,7 +25,7 @@ impl<'a> Scheduler<'a> {
     /// Computes the initial node scores of all parts.
     pub(super) fn compute_location_scores(&mut self) {
         self.location_scores = self.all_location_scores();
-        for LocationScore { service, node, score, is_for_promoted, discovery } in self.location_scores.clone() {
+        for LocationScore { service, node, score, is_for_promoted, discovery, .. } in self.location_scores.clone() {
             if let Some(part) = self.find_part(service).filter(|_| !is_for_promoted) {
                 self.apply_location_score(part, node, score, discovery);
             }
@@ -57,12 +58,19 @@ impl<'a> Scheduler<'a> {
     fn all_location_scores(&self) -> Vec<LocationScore<'a>> {
         let configuration = self.configuration;
         let mut location_scores = Vec::new();
-        for Location { service, node, score, is_for_promoted, .. } in &configuration.locations {
+        for Location { id, service, node, score, is_for_promoted, .. } in &configuration.locations {
             let node = self.nodes().find(|index| self[*index].name == *node);
             let (score, is_for_promoted, discovery) = (*score, *is_for_promoted, Discovery::Always);
-            location_scores.extend(node.map(|node| LocationScore { service, node, score, is_for_promoted, discovery }));
+            location_scores.extend(node.map(|node| LocationScore {
+                id,
+                service,
+                node,
+                score,
+                is_for_promoted,
+                discovery,
+            }));
         }
-        for LocationRule { service, rule, worth: rule_score, is_for_promoted, discovery, .. } in
+        for LocationRule { id, service, rule, worth: rule_score, is_for_promoted, discovery, .. } in
             &configuration.location_rules
         {
             for node in self.nodes().filter(|node| rule.holds(&self[*node].attributes, self.now)) {
@@ -75,10 +83,17 @@ impl<'a> Scheduler<'a> {
                     },
                 };
                 let (is_for_promoted, discovery) = (*is_for_promoted, *discovery);
-                location_scores.push(LocationScore { service, node, score, is_for_promoted, discovery });
+                location_scores.push(LocationScore { id, service, node, score, is_for_promoted, discovery });
             }
         }
         location_scores
+    }
+
+    /// The id of a location constraint or rule that bans `service`, or its promotion, from `node`.
+    pub(crate) fn promotion_ban(&self, service: &str, node: &str) -> Option<&'a str> {
+        let names = [service, self[self.root(self.find_part(service)?)].name()];
+        let mut bans = self.all_location_scores().into_iter().filter(|it| it.score == Score::NEVER);
+        bans.find(|ban| self[ban.node].name == node && names.contains(&ban.service)).map(|ban| ban.id)
     }
 
     /// Bans a service with exclusive discovery from all other nodes. A member still follows its group.

@@ -8,6 +8,7 @@ use super::colocation::{ColocationEdge, MergeOptions};
 use super::node_info::NodeIndex;
 use super::part::{PartIndex, PartKind};
 use crate::configuration::{NoQuorum, Role};
+use crate::effective::{NEVER_PROMOTED, PROMOTED_LAST, promotion_limit_attribute};
 use crate::score::Score;
 
 impl Scheduler<'_> {
@@ -86,6 +87,7 @@ impl Scheduler<'_> {
     fn promotion_priority(&mut self, clone: PartIndex, instance: PartIndex, node: NodeIndex) -> Score {
         let mut priority = match self.next_role(instance) {
             Some(Role::Unpromoted | Role::Stopped) => Score::NEVER,
+            _ if self.has_promotion_limit(instance, NEVER_PROMOTED) => Score::NEVER,
             _ => self.promotion_score(instance, node).unwrap_or(-Score::LEAST),
         };
         // A constraint on the cloned service applies to each instance.
@@ -104,6 +106,13 @@ impl Scheduler<'_> {
             }
         }
         priority
+    }
+
+    /// Whether the grant record of a volume sets this limit on the node of its instance. Pacemaker has no such limits.
+    fn has_promotion_limit(&self, instance: PartIndex, limit: &str) -> bool {
+        let Some(node) = self.instance_node(instance) else { return false };
+        let attribute = |leaf: &PartIndex| self[node].attributes.get(&promotion_limit_attribute(self[*leaf].name()));
+        self.leaves(instance).iter().filter_map(attribute).any(|value| value == limit)
     }
 
     /// Adjusts `priority`, the promotion priority of an instance on `node`, for a colocation with `primary`.
@@ -219,12 +228,14 @@ impl Scheduler<'_> {
         // From here on, dependents of this clone see scores that include promotion.
         self[clone].scores.clone_from(&scores);
         let colocation_scores = self.colocation_scores(clone);
+        // Unmanaged promoted instances cannot be demoted, so they rank first.
+        let is_fixed = |part: PartIndex| {
+            self[part].role == Role::Promoted && self.leaves(part).iter().any(|leaf| !self[*leaf].is_managed)
+        };
         let rank = |part: PartIndex| {
             let priority = self[part].promotion_priority;
-            // Unmanaged promoted instances cannot be demoted, so they rank first.
-            let is_fixed = self.leaves(part).iter().any(|leaf| !self[*leaf].is_managed);
             match self.instance_node(part) {
-                _ if is_fixed && self[part].role == Role::Promoted => Score::ALWAYS,
+                _ if is_fixed(part) => Score::ALWAYS,
                 Some(node) if priority.may_run() => scores[&node],
                 _ => priority,
             }
@@ -235,6 +246,7 @@ impl Scheduler<'_> {
             let by_role = self[*other].role.cmp(&self[*one].role);
             by_priority.then(by_role).then_with(|| self.compare_instances(*one, *other, &colocation_scores))
         });
+        order.sort_by_cached_key(|instance| self.has_promotion_limit(*instance, PROMOTED_LAST) && !is_fixed(*instance));
         order.into_iter().map(|instance| (instance, rank(instance))).collect()
     }
 

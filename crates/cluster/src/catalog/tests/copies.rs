@@ -296,6 +296,14 @@ fn site_serves_only_when_its_copies_are_filled() {
     assert_refused(cluster.edit(|edit, offers| choose_replacement(edit, "data", "b", offers)), "several sites");
     assert_refused(cluster.edit(|edit, _| plan_convert(edit, "data")), "two synchronous copies");
     cluster.fill("d");
+    for ban in
+        ["rule data-clone score=-INFINITY role=Promoted id=home '#uname' ne a", "add home data-clone d -INFINITY"]
+    {
+        let mut pinned = cluster.clone();
+        pinned.configure(&format!("constraint location {ban}\nconstraint location data-clone avoids e"));
+        assert_refused(move_to_d(&mut pinned), "the constraint home forbids");
+    }
+    cluster.configure("constraint location add home data-clone a INFINITY role=Promoted");
     move_to_d(&mut cluster).unwrap();
     assert_eq!(cluster.hosts_and_minimum(), ("abcde".into(), 1));
     assert_refused(cluster.remove("d"), "the last one in the serving site");

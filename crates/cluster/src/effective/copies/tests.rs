@@ -9,10 +9,14 @@ use crate::report::health::of_storage;
 use crate::sample::Sample;
 use crate::status::Timestamp;
 
-/// The score of each node in the order of their names, with `-` for one that cannot be promoted.
+/// The score of each node in the order of their names, with `-` for one that cannot be promoted. One that is promoted
+/// last has its score in parentheses.
 fn scores(sample: &Sample) -> String {
     let status = effective::status(&sample.state, true);
-    let scores = status.nodes.values().map(|node| node.attributes["master-data"].replace(OUT_OF_SYNC_SCORE, "-"));
+    let scores = status.nodes.values().map(|node| {
+        let score = node.attributes["master-data"].replace(OUT_OF_SYNC_SCORE, "-");
+        if node.attributes.contains_key(&promotion_limit_attribute("data")) { format!("({score})") } else { score }
+    });
     scores.collect::<Vec<_>>().join(" ")
 }
 
@@ -74,16 +78,40 @@ fn role_moves_to_another_site_once_a_copy_there_is_in_sync() {
     sample.change_set(|set| set.site = 1);
     assert_eq!(scores(&sample), "1010 1000 -");
     sample.count_copy("c").unwrap();
-    assert_eq!(scores(&sample), "- - 1000");
+    assert_eq!(scores(&sample), "(1010) (1000) 1000");
     assert!(sample.plan().actions.iter().any(|action| action.to_string() == "promote data on c"));
     assert!(why(&sample).contains(OTHER_SITE_NOTE));
+}
+
+#[test]
+fn change_of_site_overrides_a_preference_and_never_leaves_the_volume_without_a_primary() {
+    for (constraints, expected) in [
+        ("constraint location data-clone prefers a", "c"),
+        ("constraint location add home data-clone a INFINITY role=Promoted", "c"),
+        ("resource create app Dummy --with data\nconstraint location app prefers a", "c"),
+        ("constraint location add far data-clone c -5000 role=Promoted", "a"),
+        ("constraint location rule data-clone score=-INFINITY role=Promoted '#uname' ne a", "a"),
+        ("constraint location rule data-clone score=-INFINITY '#uname' ne a", "a"),
+        (
+            "resource create app Dummy\nconstraint location app prefers a\nconstraint colocation add Promoted data-clone with app",
+            "a",
+        ),
+    ] {
+        let mut sample = served_by_a("a b | c", 1, "a b");
+        sample.run(constraints);
+        sample.change_set(|set| set.site = 1);
+        sample.count_copy("c").unwrap();
+        let plan = sample.plan();
+        let promoted = plan.fates.iter().filter(|it| it.after.role == crate::configuration::Role::Promoted);
+        assert_eq!(promoted.flat_map(|it| &it.after.nodes).collect::<Vec<_>>(), [expected], "{constraints}");
+    }
 }
 
 #[test]
 fn leaving_holder_keeps_the_role_unless_another_member_can_take_over() {
     let mut leaving = served_by_a("a b c", 1, "a b");
     leaving.change_host("a", |host| host.is_leaving = true);
-    assert_eq!(scores(&leaving), "- 1000 -");
+    assert_eq!(scores(&leaving), "(1010) 1000 -");
     assert!(why(&leaving).contains(LEAVING_NOTE));
     let obstacles: [fn(&mut Sample); 6] = [
         |sample| sample.lose("b"),
@@ -96,7 +124,7 @@ fn leaving_holder_keeps_the_role_unless_another_member_can_take_over() {
     for (index, obstacle) in obstacles.into_iter().enumerate() {
         let mut sample = leaving.clone();
         obstacle(&mut sample);
-        assert!(!scores(&sample).starts_with('-'), "obstacle {index}: {}", scores(&sample));
+        assert!(!scores(&sample).starts_with(['-', '(']), "obstacle {index}: {}", scores(&sample));
     }
 }
 
