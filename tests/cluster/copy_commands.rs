@@ -159,6 +159,30 @@ fn pair_gains_moves_and_loses_a_copy_under_load_and_becomes_a_pair_again() {
 }
 
 #[test]
+fn evacuation_of_a_stopped_volume_fails_while_the_node_still_has_its_copy() {
+    let lab = VolumeLab::new();
+    lab.ok(0, &format!("{CREATE} --nodes alpha,bravo"));
+    lab.ok(0, "resource disable data --wait");
+    lab.assert_refused(2, "node evacuate alpha", "alpha is still a host of data");
+    lab.ok(0, "resource enable data");
+    lab.wait_for_copies("bravo charlie");
+}
+
+#[test]
+fn volume_is_deleted_although_a_node_cannot_record_its_stop() {
+    let lab = VolumeLab::new();
+    lab.ok(0, &format!("{CREATE} --nodes alpha,bravo"));
+    // The marker is written under this name first, which fails as on a full file system.
+    fs::create_dir(lab.node(0).dir.join("state/volumes/data.stopped.new")).unwrap();
+    lab.ok(2, "volume delete data --yes");
+    assert!(lab.pool_files(0).is_empty());
+    until("the error is logged", WAIT_TIMEOUT, || {
+        let log = fs::read_to_string(lab.node(0).log()).unwrap();
+        log.contains("data.stopped").then_some(()).ok_or("not yet")
+    });
+}
+
+#[test]
 fn copies_of_a_lost_node_are_rebuilt_on_a_spare_one() {
     let mut lab = VolumeLab::with_nodes(4);
     lab.ok(0, &format!("{CREATE} rebuild-after=2s --nodes alpha,bravo,delta"));

@@ -13,6 +13,29 @@ use crate::status::Timestamp;
 const LEADER: LeaderId = LeaderId { term: 1, member: 3 };
 const INCARNATION: Incarnation = Incarnation { counter: 1, random: 1 };
 
+/// Calls of the `volume` agent, which the tests in `copies` use too.
+impl Controller {
+    /// Starts an operation of the service `data`.
+    pub(super) fn begin_call(&mut self, number: i64, operation: &str, timeout: Duration) {
+        let call = AgentCall {
+            service: "data".into(),
+            agent: String::new(),
+            operation: operation.into(),
+            interval: Duration::ZERO,
+            timeout,
+            parameters: BTreeMap::new(),
+            meta: BTreeMap::new(),
+            check_level: None,
+        };
+        self.running_changes.insert(number);
+        self.run_volume_agent(number, call);
+    }
+
+    pub(super) fn is_call_done(&self, number: i64) -> bool {
+        !self.running_changes.contains(&number)
+    }
+}
+
 struct Fixture {
     controller: Controller,
     state: Arc<ClusterState>,
@@ -104,22 +127,7 @@ impl Fixture {
     }
 
     fn call(&mut self, number: i64, operation: &str) {
-        let call = AgentCall {
-            service: "data".into(),
-            agent: String::new(),
-            operation: operation.into(),
-            interval: Duration::ZERO,
-            timeout: Duration::from_secs(60),
-            parameters: BTreeMap::new(),
-            meta: BTreeMap::new(),
-            check_level: None,
-        };
-        self.controller.running_changes.insert(number);
-        self.controller.run_volume_agent(number, call);
-    }
-
-    fn is_call_done(&self, number: i64) -> bool {
-        !self.controller.running_changes.contains(&number)
+        self.controller.begin_call(number, operation, Duration::from_secs(60));
     }
 
     fn advance(&mut self, time: Duration) {
@@ -173,10 +181,10 @@ fn a_demotion_is_not_answered_while_a_promotion_goes_on() {
     assert!(matches!(fixture.orders.front(), Some((_, Order::Serve))));
     fixture.call(2, "demote");
     fixture.advance(Duration::from_secs(1));
-    assert!(!fixture.is_call_done(2));
+    assert!(!fixture.controller.is_call_done(2));
     fixture.hangs_at = None;
     fixture.advance(Duration::from_secs(1));
-    assert!(fixture.is_call_done(2) && !fixture.status.is_serving);
+    assert!(fixture.controller.is_call_done(2) && !fixture.status.is_serving);
 }
 
 #[test]

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
-use crate::agent::AgentCall;
 use crate::catalog::GrantChange;
 use crate::controller::volumes::{Order, ReplicaEvent, ReplicaStatus, VolumeStatus};
 use crate::controller::{Event, MembershipView, POLL_INTERVAL};
@@ -69,22 +68,7 @@ impl Fixture {
     }
 
     fn call(&mut self, number: i64, operation: &str) {
-        let call = AgentCall {
-            service: "data".into(),
-            agent: String::new(),
-            operation: operation.into(),
-            interval: Duration::ZERO,
-            timeout: SECOND * 10,
-            parameters: BTreeMap::new(),
-            meta: BTreeMap::new(),
-            check_level: None,
-        };
-        self.controller.running_changes.insert(number);
-        self.controller.run_volume_agent(number, call);
-    }
-
-    fn is_call_done(&self, number: i64) -> bool {
-        !self.controller.running_changes.contains(&number)
+        self.controller.begin_call(number, operation, SECOND * 10);
     }
 
     fn advance(&mut self, time: Duration) {
@@ -207,12 +191,12 @@ fn promote_call_ends_when_the_gate_opens_or_after_half_its_timeout() {
     fixture.call(2, "promote");
     fixture.advance(SECOND * 4);
     fixture.call(3, "promote");
-    assert!(!fixture.is_call_done(2));
+    assert!(!fixture.controller.is_call_done(2));
     fixture.advance(SECOND * 2);
-    assert!(fixture.is_call_done(2) && !fixture.is_call_done(3));
+    assert!(fixture.controller.is_call_done(2) && !fixture.controller.is_call_done(3));
     fixture.report().is_gate_open = true;
     fixture.advance(POLL_INTERVAL);
-    assert!(fixture.is_call_done(3));
+    assert!(fixture.controller.is_call_done(3));
 }
 
 #[test]
