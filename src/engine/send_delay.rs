@@ -37,3 +37,20 @@ impl SendDelay {
         self.until
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_is_held_until_the_first_byte_is_due_or_a_batch_is_full() {
+        let (mut delay, start) = (SendDelay { is_allowed: true, until: None }, Instant::default());
+        let due = start + DELAY_MAX;
+        assert_eq!((delay.holds(start, 0), delay.deadline()), (false, None));
+        assert!(delay.holds(start, 1) && delay.holds(start + DELAY_MAX / 2, BATCH_BYTES - 1));
+        assert_eq!(delay.deadline(), Some(due));
+        assert_eq!((delay.holds(due, 2), delay.deadline()), (false, None));
+        assert!(delay.holds(due, 1));
+        assert_eq!((delay.holds(due, BATCH_BYTES), delay.deadline()), (false, None));
+    }
+}

@@ -395,4 +395,32 @@ mod tests {
         assert_eq!(sizes.map(|bytes| is_quiet(bytes, Duration::ZERO, false)), [false, true, false, false, true]);
         assert!(!is_quiet(16, QUIET_CHECK_INTERVAL, false) && !is_quiet(16, Duration::ZERO, true));
     }
+
+    #[test]
+    fn delayed_data_is_sent_at_its_deadline_or_when_it_may_no_longer_wait() {
+        let causes: [fn(&mut Stream, &mut Instant, &mut Ring); 3] = [
+            |stream, now, _| *now = stream.deadline().unwrap(),
+            |stream, _, _| stream.send_delay.is_allowed = false,
+            |stream, now, ring| stream.end(*now, Closing::Drained, ring),
+        ];
+        for cause in causes {
+            let (near, _far) = unix::pair().unwrap();
+            let mut stream = Stream::new(near.into(), Inbox::new(&BufferPool::new(), Framing::Opaque));
+            let (mut ring, mut now, mut completions) = (Ring::new(8).unwrap(), Instant::default(), Vec::new());
+            stream.send_delay.is_allowed = true;
+            for _ in 0..2 {
+                stream.outbox().push(vec![0; 16].into());
+                stream.pump(now, false, (Tag::Ignored, Tag::Ignored), &mut ring).unwrap();
+                assert!(!stream.is_sending && !stream.has_unsent());
+            }
+            cause(&mut stream, &mut now, &mut ring);
+            stream.pump(now, false, (Tag::Ignored, Tag::Ignored), &mut ring).unwrap();
+            assert!(stream.is_sending);
+            while completions.is_empty() {
+                ring.submit_and_wait(None).unwrap();
+                ring.completions(&mut completions);
+            }
+            assert_eq!(stream.on_sent(&completions[0]), Ok(32));
+        }
+    }
 }

@@ -21,6 +21,18 @@ fn copy_of_another_site_shows_its_lag_when_it_is_no_longer_required() {
 }
 
 #[test]
+fn link_is_asynchronous_only_while_no_write_waits_for_it() {
+    for mut lab in labs("ccr") {
+        let links =
+            |lab: &Lab| [0, 1, 2].map(|node| [0, 1].map(|peer| lab.nodes[node].resource.is_asynchronous_link(peer)));
+        lab.await_synchronized();
+        assert_eq!(links(&lab), [[false, true], [false, false], [true, false]]);
+        lab.count_copy(2);
+        assert_eq!(links(&lab), [[false; 2]; 3]);
+    }
+}
+
+#[test]
 fn hosts_connect_again_when_the_last_one_has_changed_its_protocol() {
     for mut lab in labs("ccr") {
         lab.view.set.hosts.get_mut(&name(2)).unwrap().site = 0;
