@@ -106,6 +106,10 @@ impl Cluster {
         }
     }
 
+    pub(super) fn process_id(&self, node: usize) -> u32 {
+        self.daemons[node].id()
+    }
+
     /// The CPU time of all daemons so far.
     pub(super) fn cpu_seconds(&self) -> Result<f64> {
         self.daemons.iter().map(cpu_seconds).sum()

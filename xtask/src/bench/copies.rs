@@ -1,21 +1,30 @@
 //! Compares three copies, and two copies with an asynchronous third, with two copies in the same cluster.
 //!
-//! All resources are Primary on alpha. The link from alpha to the asynchronous copy goes through a proxy.
+//! All resources are Primary on alpha. The link from alpha to the asynchronous copy on charlie goes through a proxy.
+//!
+//! A remote site has its own disk and CPUs. So that copy is on tmpfs, and the rows with a goal give charlie and the proxy a
+//! CPU that the local nodes and the client do not use.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 
+use super::affinity::{self, THIS_THREAD};
 use super::cluster::{Cluster, HOSTS};
+use super::delay_proxy::{self, Link};
 use super::load::{CPU, LATENCY, Load, RATE, Sample};
-use super::servers::{IMAGE_BYTES, make_image};
-use super::{COLUMNS, Goal, delay_proxy, heading, rounds, row};
+use super::servers::{IMAGE_BYTES, Store, make_image};
+use super::{COLUMNS, Goal, Measure, heading, rounds, row};
 
 const RESOURCES: [&str; 3] = ["two", "three", "remote"];
+/// The node that has the asynchronous copy.
+const REMOTE: usize = 2;
 /// The delay in each direction, which makes a round trip of 50 ms.
 const DELAY: Duration = Duration::from_millis(25);
 /// The activity log covers 268 MiB. That is all of `HOT`, and 60 % of `COLD`.
@@ -23,43 +32,70 @@ const OPTIONS: &str =
     "meta-disk internal; disk { al-extents 67; c-max-rate 4G; c-fill-target 4M; } net { connect-int 1; timeout 9; }";
 const HOT: Load = Load { range_bytes: 128 << 20, ..Load::WRITE };
 const COLD: Load = Load::WRITE;
+const SINGLE: Load = Load { depth: 1, ..HOT };
 
 pub(crate) fn copies() -> Result<()> {
-    let is_cut = Arc::new(AtomicBool::new(false));
-    let cluster = start_cluster(&is_cut)?;
-    let run = |load: Load, resource: &str| {
-        let uri = format!("nbd+unix:///?socket={}", cluster.path(&format!("alpha/{resource}.nbd"))?.display());
-        load.run_at(&uri, || cluster.cpu_seconds())
-    };
-    let compare = |load: Load, resource: &str| -> Result<[Vec<Sample>; 2]> {
-        [resource, "two"].into_iter().try_for_each(|resource| run(load, resource).map(drop))?;
-        rounds(|side| run(load, [resource, "two"][side]))
-    };
-    let print = |job: String, measure, [ours, two]: &[Vec<Sample>; 2], goal| {
-        println!("{}", row(&job, measure, ours.as_slice(), ("two copies", two.as_slice()), goal));
-    };
+    let (link, remote_disk) = (Arc::new(Link::default()), Store::Memory.temporary_directory()?);
+    let cluster = start_cluster(&link, remote_disk.path())?;
     heading(COLUMNS);
-    let single = Load { depth: 1, ..HOT };
-    for load in [HOT, single] {
-        let samples = compare(load, "three")?;
-        print(format!("three copies: {load}"), CPU, &samples, Goal::AtMost(1.6));
-        print(
-            format!("three copies: {load}"),
-            if load.depth == 1 { LATENCY } else { RATE },
-            &samples,
-            Goal::ReportOnly,
-        );
+    for (load, speed) in [(HOT, RATE), (SINGLE, LATENCY)] {
+        compare(&cluster, "three copies", "three", load, &[(CPU, Goal::AtMost(1.6)), (speed, Goal::ReportOnly)])?;
     }
     for load in [COLD, Load { depth: 1, ..COLD }] {
-        print(format!("three copies, 40 % cold extents: {load}"), RATE, &compare(load, "three")?, Goal::ReportOnly);
+        let measures = [(CPU, Goal::ReportOnly), (RATE, Goal::ReportOnly)];
+        compare(&cluster, "three copies, 40 % cold extents", "three", load, &measures)?;
     }
-    print(format!("asynchronous copy, 50 ms away: {single}"), LATENCY, &compare(single, "remote")?, Goal::AtMost(1.1));
-    is_cut.store(true, Relaxed);
-    print(format!("asynchronous copy, cut off: {single}"), LATENCY, &compare(single, "remote")?, Goal::AtMost(1.1));
+    let all = sched_getaffinity(THIS_THREAD)?;
+    let result = compare_asynchronous_copy(&cluster, &link, all);
+    // Other benchmarks may follow in this process.
+    link.is_cut.store(false, Relaxed);
+    affinity::pin_threads(std::process::id(), |_| all).and(result)
+}
+
+fn compare_asynchronous_copy(cluster: &Cluster, link: &Link, cpus: CpuSet) -> Result<()> {
+    let latency = |case: &str, goal| {
+        compare(cluster, &format!("asynchronous copy, {case}"), "remote", SINGLE, &[(LATENCY, goal)])
+    };
+    let connections = link.connections.load(Relaxed);
+    latency("50 ms away, on the same CPUs", Goal::ReportOnly)?;
+
+    let [remote, local] = affinity::split(cpus)?;
+    for node in 0..HOSTS.len() {
+        affinity::pin_threads(cluster.process_id(node), |_| if node == REMOTE { remote } else { local })?;
+    }
+    // The proxy runs in this process, and the client inherits this thread's CPUs.
+    affinity::pin_threads(std::process::id(), |_| remote)?;
+    sched_setaffinity(THIS_THREAD, &local)?;
+    latency("50 ms away", Goal::AtMost(1.1))?;
+    ensure!(
+        link.connections.load(Relaxed) == connections,
+        "the asynchronous copy lost its connection, so the last two rows do not measure a mirrored write"
+    );
+    link.is_cut.store(true, Relaxed);
+    latency("cut off", Goal::AtMost(1.1))
+}
+
+/// Runs a load on `resource` and on the pair in turns, after one turn each to warm up, and prints a row for each measure.
+fn compare(
+    cluster: &Cluster,
+    job: &str,
+    resource: &str,
+    load: Load,
+    measures: &[(Measure<Sample>, Goal)],
+) -> Result<()> {
+    let run = |side: usize| {
+        let socket = cluster.path(&format!("alpha/{}.nbd", [resource, "two"][side]))?;
+        load.run_at(&format!("nbd+unix:///?socket={}", socket.display()), || cluster.cpu_seconds())
+    };
+    (0..2).try_for_each(|side| run(side).map(drop))?;
+    let [ours, two] = rounds(run)?;
+    for (measure, goal) in measures {
+        println!("{}", row(&format!("{job}: {load}"), *measure, &ours, ("two copies", &two), *goal));
+    }
     Ok(())
 }
 
-fn start_cluster(is_cut: &Arc<AtomicBool>) -> Result<Cluster> {
+fn start_cluster(link: &Arc<Link>, remote_disk: &Path) -> Result<Cluster> {
     let mut cluster = Cluster::new(false)?;
     let listeners: Vec<TcpListener> = (0..19).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
     let mut ports: Vec<SocketAddr> = listeners.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?;
@@ -67,15 +103,15 @@ fn start_cluster(is_cut: &Arc<AtomicBool>) -> Result<Cluster> {
     // The ends of the delayed link must agree on which of them has the lower address.
     ports.sort();
     let [alpha, to_alpha, to_charlie, charlie] = [ports[0], ports[1], ports[2], ports[3]];
-    delay_proxy::start(TcpListener::bind(to_alpha)?, alpha, DELAY, is_cut);
-    delay_proxy::start(TcpListener::bind(to_charlie)?, charlie, DELAY, is_cut);
+    delay_proxy::start(TcpListener::bind(to_alpha)?, alpha, DELAY, link);
+    delay_proxy::start(TcpListener::bind(to_charlie)?, charlie, DELAY, link);
     for (host, delayed) in HOSTS.into_iter().zip([[alpha, to_charlie], [alpha, charlie], [to_alpha, charlie]]) {
-        fs::write(cluster.path(&format!("{host}.conf"))?, configuration(&cluster, &ports[7..], delayed)?)?;
+        fs::write(cluster.path(&format!("{host}.conf"))?, configuration(&cluster, remote_disk, &ports[7..], delayed)?)?;
     }
     for (resource, node) in
         RESOURCES.into_iter().flat_map(|resource| hosts_of(resource).map(move |node| (resource, node)))
     {
-        make_image(&cluster.path(&format!("{}-{resource}.img", HOSTS[node]))?, IMAGE_BYTES)?;
+        make_image(&image_path(&cluster, remote_disk, resource, node)?, IMAGE_BYTES)?;
         cluster.run_cli(node, &format!("create-md --force {resource}"))?;
     }
     cluster.form(&ports[4..7])?;
@@ -94,20 +130,34 @@ fn hosts_of(resource: &str) -> std::ops::Range<usize> {
     0..if resource == "two" { 2 } else { 3 }
 }
 
+fn is_remote(resource: &str, node: usize) -> bool {
+    resource == "remote" && node == REMOTE
+}
+
+fn image_path(cluster: &Cluster, remote_disk: &Path, resource: &str, node: usize) -> Result<PathBuf> {
+    let name = format!("{}-{resource}.img", HOSTS[node]);
+    if is_remote(resource, node) { Ok(remote_disk.join(name)) } else { cluster.path(&name) }
+}
+
 /// One node's configuration. `delayed` has the addresses of alpha and charlie on the delayed link, as that node sees them.
-fn configuration(cluster: &Cluster, ports: &[SocketAddr], delayed: [SocketAddr; 2]) -> Result<String> {
+fn configuration(
+    cluster: &Cluster,
+    remote_disk: &Path,
+    ports: &[SocketAddr],
+    delayed: [SocketAddr; 2],
+) -> Result<String> {
     let (mut text, mut ports) = (String::new(), ports.chunks(2));
     for (minor, resource) in RESOURCES.into_iter().enumerate() {
         text += &format!("resource {resource} {{ device minor {minor}; {OPTIONS}\n");
         for node in hosts_of(resource) {
-            let (host, image) = (HOSTS[node], cluster.path(&format!("{}-{resource}.img", HOSTS[node]))?);
+            let (host, image) = (HOSTS[node], image_path(cluster, remote_disk, resource, node)?);
             text += &format!("on {host} {{ node-id {node}; disk {image:?}; }}\n");
             for other in &HOSTS[..node] {
-                let is_remote = resource == "remote" && host == "charlie";
+                let is_remote = is_remote(resource, node);
                 let ends = if is_remote && *other == "alpha" {
                     &delayed[..]
                 } else {
-                    ports.next().expect("six links need ports")
+                    ports.next().expect("each link has two ports")
                 };
                 let protocol = if is_remote { 'A' } else { 'C' };
                 text += &format!(

@@ -4,6 +4,7 @@
 //! The compared sides run in alternating order, and a ratio is the median of the per-round ratios. A missed goal is
 //! marked but does not fail the run, because machines are shared.
 
+mod affinity;
 mod cluster;
 pub(crate) mod comparisons;
 pub(crate) mod configuration;

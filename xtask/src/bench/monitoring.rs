@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
-use nix::unistd::Pid;
 
+use super::affinity::{self, THIS_THREAD};
 use super::comparisons::seconds;
 use super::servers::{Server, Setup, Store};
 use super::{COLUMNS, Goal, Measure, heading, many_rounds, rounds, row};
@@ -29,8 +29,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// The pause between scrapes, longer than the daemon's cache time.
 const SCRAPE_INTERVAL: Duration = Duration::from_millis(300);
 
-const THIS_THREAD: Pid = Pid::from_raw(0);
-
 /// CPU sets: `data` for the writer and the resource threads, `checks` for the health checker and the control threads.
 #[derive(Clone, Copy)]
 struct CpuSets {
@@ -39,21 +37,14 @@ struct CpuSets {
 }
 
 impl CpuSets {
-    fn split(mut data: CpuSet) -> Result<Self> {
-        let (first, mut checks) =
-            ((0..CpuSet::count()).find(|it| data.is_set(*it) == Ok(true)).unwrap_or(0), CpuSet::new());
-        data.unset(first).and(checks.set(first))?;
-        ensure!(data != CpuSet::new(), "this benchmark needs two CPUs");
+    fn split(all: CpuSet) -> Result<Self> {
+        let [checks, data] = affinity::split(all)?;
         Ok(Self { data, checks })
     }
 
     fn pin_threads(&self, server: &Server) -> Result<()> {
         for process in &server.processes {
-            for thread in std::fs::read_dir(format!("/proc/{}/task", process.id()))?.flatten() {
-                let Ok(name) = std::fs::read_to_string(thread.path().join("comm")) else { continue };
-                let id = Pid::from_raw(thread.file_name().to_string_lossy().parse()?);
-                sched_setaffinity(id, if name == "control\n" { &self.checks } else { &self.data })?;
-            }
+            affinity::pin_threads(process.id(), |name| if name == "control" { self.checks } else { self.data })?;
         }
         Ok(sched_setaffinity(THIS_THREAD, &self.data)?)
     }
