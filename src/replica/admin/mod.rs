@@ -10,4 +10,3 @@ pub(super) mod status;
 pub(super) mod tenure_facts;
 mod warnings;
 pub mod why;
-mod why_causes;

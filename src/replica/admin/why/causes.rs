@@ -1,6 +1,6 @@
 //! Additions to `why`: the cause of a stalled resync, the remedy for a failed attach, and what a command destroys.
 
-use super::why::Explanation;
+use super::Explanation;
 use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus};
 use crate::model::state::ConnectionState;
 

@@ -1,0 +1,197 @@
+//! States of a resource and their explanations.
+
+use super::*;
+use serde_json::{Value, json};
+
+fn healthy() -> Value {
+    json!({
+        "name": "data", "node_name": "alpha", "node_id": 0, "role": "Primary", "write_ordering": "flush",
+        "volumes": [{"number": 0, "minor": 0, "device": "/dev/drbd0", "disk": "UpToDate", "size_sectors": 8}],
+        "peers": [{"name": "bravo", "node_id": 1, "connection": "Connected", "role": "Secondary", "volumes": [
+            {"number": 0, "replication": "Connected", "peer_disk": "UpToDate"}]}]
+    })
+}
+
+/// The status of a healthy pair with some values changed.
+fn status(changes: &[(&str, Value)]) -> ResourceStatus {
+    let mut status = healthy();
+    for (pointer, value) in changes {
+        let (parent, key) = pointer.rsplit_once('/').unwrap();
+        let parent = status.pointer_mut(parent).unwrap().as_object_mut().unwrap();
+        parent.insert(key.to_owned(), value.clone());
+    }
+    serde_json::from_value(status).unwrap()
+}
+
+const ROLE: &str = "/role";
+const DISK: &str = "/volumes/0/disk";
+const LINK: &str = "/peers/0/connection";
+const REASON: &str = "/peers/0/reason";
+const PEER_ROLE: &str = "/peers/0/role";
+const PEER_DISK: &str = "/peers/0/volumes/0/peer_disk";
+const REPLICATION: &str = "/peers/0/volumes/0/replication";
+const HELD: &str = "/peers/0/volumes/0/resync_suspended";
+
+/// Asserts that some explanation contains `fact` and suggests `command`.
+#[track_caller]
+fn case(changes: &[(&str, Value)], fact: &str, command: Option<&str>) {
+    let found = explain(&status(changes));
+    let is_expected = |explanation: &&Explanation| {
+        explanation.fact.contains(fact)
+            && command.is_none_or(|words| {
+                explanation.command.as_ref().is_some_and(|found| found.starts_with(&format!("shimai {words}")))
+            })
+    };
+    assert!(found.iter().any(|explanation| is_expected(&explanation)), "{fact}: {found:#?}");
+}
+
+#[test]
+fn healthy_pair_has_no_explanations() {
+    assert_eq!(explain(&status(&[])), []);
+}
+
+#[test]
+fn each_disconnect_reason_suggests_its_own_command() {
+    let alone = |reason: &str, command: &str| {
+        let changes = [(LINK, json!("StandAlone")), (REASON, json!(reason)), (PEER_ROLE, json!("Unknown"))];
+        case(&changes, reason, Some(command));
+    };
+    alone("split brain, and no policy decides", "connect --discard-my-data data");
+    alone(&crate::generation::RefuseReason::LoserInUse.to_string(), "secondary data && shimai connect");
+    alone("unrelated data", "create-md --force data");
+    alone("State change failed: (-1) Multiple primaries not allowed by config", "secondary data");
+    alone("I shall become SyncSource, but I am inconsistent!", "secondary data && shimai primary --force data");
+    alone("I shall become SyncTarget, but I am primary!", "secondary data");
+    alone("both sides have to support at least protocol 101 and feature flags 0x4", "secondary data");
+    alone("Can only connect to data with current UUID=0000000000001000", "secondary data");
+    alone("authentication failed", "adjust data");
+    alone("options differ: protocol", "adjust data");
+    alone("no common version", "connect data");
+    alone("the peer's disk is smaller", "connect data");
+    case(&[(LINK, json!("StandAlone"))], "not trying to connect", Some("connect data"));
+    case(&[(LINK, json!("WFConnection"))], "does not answer", Some("up data"));
+    case(&[(LINK, json!("NetworkFailure"))], "lost (NetworkFailure)", Some("wait-connect data"));
+    case(&[(LINK, json!("WFReportParams"))], "handshake", Some("wait-connect data"));
+}
+
+#[test]
+fn every_disk_state_except_uptodate_is_explained() {
+    case(&[(DISK, json!("Diskless"))], "has no disk here", Some("attach data/0"));
+    case(&[(DISK, json!("Failed"))], "failed", Some("detach data/0 --force"));
+    case(&[(DISK, json!("Outdated")), (LINK, json!("StandAlone"))], "older", Some("connect data"));
+    case(&[(DISK, json!("Consistent")), (LINK, json!("WFConnection"))], "newer data", Some("wait-connect data"));
+    case(&[(PEER_DISK, json!("Inconsistent"))], "on bravo is Inconsistent", Some("disconnect data"));
+    let both = [(DISK, json!("Inconsistent")), (PEER_DISK, json!("Inconsistent"))];
+    case(&both, "on both nodes", Some("primary --force data"));
+    let disconnected = [(DISK, json!("Inconsistent")), (LINK, json!("StandAlone")), (PEER_DISK, json!("DUnknown"))];
+    case(&disconnected, "partly resynced", Some("connect data"));
+    case(&[(DISK, json!("Inconsistent"))], "no resync is running", Some("disconnect data && shimai connect data"));
+    case(&[(PEER_DISK, json!("Diskless"))], "bravo has no disk", Some("attach data/0"));
+}
+
+const VOLUME_REASON: &str = "/volumes/0/reason";
+const PEER_VOLUMES: &str = "/peers/0/volumes";
+
+#[test]
+fn connecting_node_suggests_up_on_the_peer() {
+    let disconnected = [(LINK, json!("WFConnection")), (PEER_DISK, json!("DUnknown")), (PEER_ROLE, json!("Unknown"))];
+    let with = |more: &[(&'static str, Value)]| [&disconnected[..], more].concat();
+    let on_peer = Some("up data    (on bravo");
+    case(&with(&[(DISK, json!("Inconsistent"))]), "no UpToDate copy", on_peer);
+    case(&with(&[(DISK, json!("Outdated"))]), "older", on_peer);
+    let held = [("/suspended", json!({"no_data": true})), (DISK, json!("Diskless"))];
+    case(&with(&held), "neither this disk nor the peer's", on_peer);
+    case(&with(&[(REASON, json!("cannot reach bravo: authority"))]), "does not answer", on_peer);
+}
+
+#[test]
+fn data_only_on_a_detached_peer_disk_suggests_attach_there() {
+    let gone = (PEER_DISK, json!("Diskless"));
+    let on_peer = Some("attach data/0    (on bravo");
+    case(&[(DISK, json!("Outdated")), gone.clone()], "older", on_peer);
+    case(&[(DISK, json!("Inconsistent")), gone.clone()], "no UpToDate copy", on_peer);
+    case(&[("/suspended", json!({"no_data": true})), (DISK, json!("Diskless")), gone], "neither", on_peer);
+    case(&[(DISK, json!("Outdated")), (REPLICATION, json!("SyncTarget"))], "older", Some("wait-sync data/0"));
+    case(&[(DISK, json!("Outdated"))], "older", Some("disconnect data && shimai connect data"));
+}
+
+#[test]
+fn bits_for_a_missing_disk_are_not_attributed_to_a_verify() {
+    let marked = ("/peers/0/volumes/0/out_of_sync_kib", json!(8));
+    case(std::slice::from_ref(&marked), "marked as different", Some("differences data"));
+    let idle = (ROLE, json!("Secondary"));
+    case(&[marked.clone(), idle], "marked as different", Some("differences data"));
+    for lost in [(PEER_DISK, json!("Diskless")), (DISK, json!("Diskless"))] {
+        let found = explain(&status(&[marked.clone(), lost]));
+        assert!(found.iter().all(|one| !one.rule.contains("verify")), "{found:#?}");
+    }
+    let both = explain(&status(&[(PEER_DISK, json!("Diskless")), (DISK, json!("Diskless"))]));
+    assert!(both.iter().all(|one| !one.rule.contains("writes are stored here")), "{both:#?}");
+}
+
+#[test]
+fn diskless_explanation_includes_the_detach_reason() {
+    let lost = [(DISK, json!("Diskless")), (VOLUME_REASON, json!("write: No space left on device"))];
+    case(&lost, "no disk here: write: No space left on device", Some("attach data/0"));
+    case(&lost[..1], "not attached since the resource came up", Some("attach data/0"));
+}
+
+#[test]
+fn repeating_handshake_failure_is_explained_while_reconnecting() {
+    let reason = (REASON, json!("expected AuthResponse payload of wrong size: is cram-hmac-alg the same?"));
+    case(&[(LINK, json!("WFConnection")), reason.clone()], "cram-hmac-alg", Some("adjust data"));
+    case(&[(LINK, json!("Unconnected")), reason], "is reachable, but the connection is dropped", Some("adjust data"));
+}
+
+#[test]
+fn a_volume_that_the_peer_lacks_is_named() {
+    let volumes = json!([
+        {"number": 0, "replication": "Connected", "peer_disk": "UpToDate"},
+        {"number": 1, "replication": "WFReportParams", "peer_disk": "DUnknown"}
+    ]);
+    let second = json!({"number": 1, "minor": 1, "device": "/dev/drbd1", "disk": "Inconsistent", "size_sectors": 8});
+    let mut missing_on_peer = status(&[(LINK, json!("WFReportParams")), (PEER_VOLUMES, volumes.clone())]);
+    missing_on_peer.volumes.push(serde_json::from_value(second).unwrap());
+    let found = explain(&missing_on_peer);
+    assert!(found.len() == 1, "no better copy is promised: {found:#?}");
+    case(
+        &[(LINK, json!("WFReportParams")), (PEER_VOLUMES, volumes)],
+        "does not report volume 1",
+        Some("adjust data    (on bravo"),
+    );
+}
+
+#[test]
+fn resync_explanation_shows_progress_or_the_cause_of_the_pause() {
+    let target = [(DISK, json!("Inconsistent")), (REPLICATION, json!("SyncTarget"))];
+    case(&target, "resynchronised from bravo", Some("wait-sync data/0"));
+    let held = |cause: &str| [(REPLICATION, json!("PausedSyncT")), (HELD, json!({ cause: true }))];
+    case(&held("user"), "paused by an operator", Some("resume-sync data/0"));
+    case(&held("peer"), "paused by the peer", Some("resume-sync data/0"));
+}
+
+#[test]
+fn suspended_io_explanation_names_the_cause() {
+    case(&[("/suspended", json!({"user": true}))], "an operator suspended it", Some("resume-io data"));
+    case(&[("/suspended", json!({"fencing": true}))], "whether bravo is in use", Some("up data"));
+    let lost = [("/suspended", json!({"no_data": true})), (DISK, json!("Diskless"))];
+    case(&lost, "neither this disk nor the peer's", Some("attach data/0"));
+}
+
+#[test]
+fn a_pair_of_secondaries_waits_for_a_promotion() {
+    case(&[(ROLE, json!("Secondary"))], "no reachable node is Primary", Some("primary data"));
+    assert_eq!(explain(&status(&[(ROLE, json!("Secondary")), (PEER_ROLE, json!("Primary"))])), []);
+}
+
+#[test]
+fn every_explanation_has_a_rule() {
+    for disk in DiskState::ALL {
+        for link in ConnectionState::ALL {
+            let changes = [(DISK, json!(disk.name())), (LINK, json!(link.name())), (REPLICATION, json!(link.name()))];
+            for explanation in explain(&status(&changes)) {
+                assert!(!explanation.rule.is_empty() && !explanation.fact.is_empty(), "{explanation:?}");
+            }
+        }
+    }
+}
