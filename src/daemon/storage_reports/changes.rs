@@ -15,6 +15,8 @@ use crate::model::state::{ConnectionState as C, DiskState};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StorageChange {
     pub(super) event: StorageEvent,
+    /// The peer of an event about a link, a resync or a verify.
+    pub(super) peer: String,
     /// Whether the peer reports it, provided that the peer is a cluster member. The source of a resync or verify does.
     pub(super) is_left_to_peer: bool,
 }
@@ -72,7 +74,7 @@ struct ChangeCollector<'a> {
 impl ChangeCollector<'_> {
     fn add(&mut self, kind: Kind, subject: &str, detail: &str) {
         let event = StorageEvent::new(kind, self.at, subject, &self.status.node_name, detail);
-        self.found.push(StorageChange { event, is_left_to_peer: false });
+        self.found.push(StorageChange { event, peer: self.peer.to_owned(), is_left_to_peer: false });
     }
 
     /// Adds an event of a resync or verify, whose node is the source. Without a `result` its detail is the target.
@@ -80,7 +82,7 @@ impl ChangeCollector<'_> {
         let own = self.status.node_name.as_str();
         let (source, target) = if is_source { (own, self.peer) } else { (self.peer, own) };
         let event = StorageEvent::new(kind, self.at, subject, source, result.unwrap_or(target));
-        self.found.push(StorageChange { event, is_left_to_peer: !is_source });
+        self.found.push(StorageChange { event, peer: self.peer.to_owned(), is_left_to_peer: !is_source });
     }
 }
 
@@ -91,6 +93,7 @@ impl Tracker {
         let mut changes = ChangeCollector { status, peer: "", at, found: Vec::new() };
         self.connected_peers.retain(|name| status.peers.iter().any(|peer| peer.name == *name));
         for peer in &status.peers {
+            changes.peer = &peer.name;
             self.observe_link(observation, peer, &mut changes);
         }
         for (volume, observed) in status.volumes.iter().zip(volumes) {
@@ -346,5 +349,18 @@ mod tests {
         };
         assert_eq!(events(&[sized(0), healthy()]), []);
         assert_eq!(events(&[sized(8), sized(8)]), [Kind::Resized]);
+    }
+
+    #[test]
+    fn resync_of_the_only_other_copy_is_finished_if_that_is_asynchronous() {
+        let mut states = [
+            observation(D::UpToDate, C::SyncSource, D::Inconsistent),
+            observation(D::UpToDate, C::Connected, D::Outdated),
+        ];
+        assert_eq!(events(&states), [Kind::ResyncStarted, Kind::ResyncInterrupted], "a pair ends as UpToDate");
+        for Observation { status, .. } in &mut states {
+            (status.is_granted, status.peers[0].protocol) = (true, Some('A'));
+        }
+        assert_eq!(events(&states), [Kind::ResyncStarted, Kind::ResyncFinished]);
     }
 }

@@ -5,7 +5,7 @@
 
 mod changes;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -61,7 +61,7 @@ impl Queue {
             self.forget_ended_link_losses();
         }
         if self.proposed.is_empty() {
-            let own = self.waiting.drain(..).filter(|change| !(change.is_left_to_peer && has_member_peer));
+            let own = self.waiting.drain(..).filter(|it| !(it.is_left_to_peer && state.members.contains_key(&it.peer)));
             self.proposed = own.map(|change| change.event).collect();
         }
         let is_current = stored.map_or(!self.condition.is_up, |stored| stored.condition == self.condition);
@@ -71,12 +71,13 @@ impl Queue {
 
     /// Drops the link losses that have ended: the peer reported them while this node was cut off.
     fn forget_ended_link_losses(&mut self) {
-        let reconnect = self.waiting.iter().rposition(|change| change.event.kind == StorageKind::LinkConnected);
-        let numbered = std::mem::take(&mut self.waiting).into_iter().enumerate();
-        let is_ended = |index: usize, change: &StorageChange| {
-            change.event.kind == StorageKind::LinkLost && reconnect.is_some_and(|reconnect| index < reconnect)
-        };
-        self.waiting = numbered.filter(|(index, change)| !is_ended(*index, change)).map(|(_, change)| change).collect();
+        let mut reconnected = BTreeSet::new();
+        for change in std::mem::take(&mut self.waiting).into_iter().rev() {
+            reconnected.extend((change.event.kind == StorageKind::LinkConnected).then(|| change.peer.clone()));
+            if change.event.kind != StorageKind::LinkLost || !reconnected.contains(&change.peer) {
+                self.waiting.push_front(change);
+            }
+        }
     }
 
     fn on_committed(&mut self) {
@@ -126,7 +127,7 @@ impl StorageReports {
     /// Adds an event that the resource's thread cannot see, such as a restore.
     pub(super) fn add(&self, kind: StorageKind, resource: &str, node: &str, detail: &str) {
         let event = StorageEvent::new(kind, now(), resource, node, detail);
-        self.update(resource, |queue| queue.push(StorageChange { event, is_left_to_peer: false }));
+        self.update(resource, |queue| queue.push(StorageChange { event, peer: String::new(), is_left_to_peer: false }));
     }
 
     async fn commit(&self, manager: &Arc<Manager>) {
@@ -175,6 +176,7 @@ mod tests {
         for kind in kinds {
             queue.push(StorageChange {
                 event: StorageEvent::new(*kind, Timestamp(0), "r", "a", ""),
+                peer: "b".into(),
                 is_left_to_peer: false,
             });
         }
@@ -201,5 +203,13 @@ mod tests {
         let mut queue = queue(&[LinkLost, DiskFailed, LinkConnected, LinkLost]);
         queue.forget_ended_link_losses();
         assert!(queue.waiting.iter().map(|change| change.event.kind).eq([DiskFailed, LinkConnected, LinkLost]));
+    }
+
+    #[test]
+    fn loss_of_one_link_is_kept_when_another_link_connects() {
+        let mut queue = queue(&[StorageKind::LinkLost, StorageKind::LinkLost, StorageKind::LinkConnected]);
+        queue.waiting[0].peer = "c".into();
+        queue.forget_ended_link_losses();
+        assert!(queue.waiting.iter().map(|change| change.peer.as_str()).eq(["c", "b"]));
     }
 }

@@ -48,7 +48,7 @@ impl Observer {
 }
 
 impl ResourceLoop {
-    /// Notifies the observer after this pass. The conditions cover only one peer, and not the copy set.
+    /// Notifies the observer after this pass. The conditions do not cover the copy set.
     pub(super) fn refresh_observer(&mut self) {
         self.observer.iter_mut().for_each(|observer| observer.is_stale = true);
     }

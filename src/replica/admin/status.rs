@@ -22,7 +22,8 @@ const CONGESTED_BYTES: u64 = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct VolumeCondition {
     disk: DiskState,
-    connection: Option<ConnectionState>,
+    /// The connection state with each peer, in five bits each.
+    connections: u64,
     sectors: u64,
     is_suspended: bool,
     pub(crate) is_split_brain: bool,
@@ -36,7 +37,10 @@ impl Resource {
     pub(crate) fn conditions(&self) -> impl Iterator<Item = VolumeCondition> {
         self.volumes.entries().map(|(index, volume)| VolumeCondition {
             disk: volume.disk_state,
-            connection: self.worst_peer(index).map(|peer| self.view(index, peer).conn),
+            connections: self
+                .peers
+                .indices()
+                .fold(0, |all: u64, peer| all.rotate_left(5) ^ self.view(index, peer).conn as u64),
             sectors: volume.device_sectors,
             is_suspended: self.suspended,
             is_split_brain: self.split_brain(index.0).is_some(),

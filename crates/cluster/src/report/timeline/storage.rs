@@ -191,7 +191,7 @@ impl Timeline {
             // A node that rejoins loses its attributes, so only the timeline shows what it has reported before.
             let is_repeated =
                 previous.is_none() && self.after(0).any(|old| old.number <= before && is_same(old, event));
-            if !is_repeated && !self.is_reported_by_peer(event) {
+            if !is_repeated && !self.is_reported_by_peer(status, event) {
                 self.add_storage(event);
             }
         }
@@ -206,7 +206,7 @@ impl Timeline {
     }
 
     /// Whether the event repeats the latest of its class. Both nodes see link changes and resizes, and both report them.
-    fn is_reported_by_peer(&self, event: &StorageEvent) -> bool {
+    fn is_reported_by_peer(&self, status: &Status, event: &StorageEvent) -> bool {
         let mut earlier = self.after(0).rev().filter_map(|old| {
             old.storage().filter(|(_, subject)| *subject == event.subject).map(|(kind, _)| (kind, old))
         });
@@ -214,11 +214,40 @@ impl Timeline {
             StorageKind::Resized => {
                 earlier.find(|(kind, _)| *kind == event.kind).is_some_and(|(_, old)| old.detail == event.detail)
             }
-            new if new.is_about_link() => earlier
-                .find(|(kind, _)| kind.is_about_link())
-                .is_some_and(|(old, _)| old == new || (old, new) == (StorageKind::SplitBrain, StorageKind::LinkLost)),
+            new if new.is_about_link() => {
+                let link = Link::of(status, &event.node, &event.detail);
+                earlier
+                    .find(|(kind, old)| {
+                        kind.is_about_link() && link.may_equal(Link::of(status, &old.node, &old.detail))
+                    })
+                    .is_some_and(|(old, _)| {
+                        old == new || (old, new) == (StorageKind::SplitBrain, StorageKind::LinkLost)
+                    })
+            }
             _ => false,
         }
+    }
+}
+
+/// The replication link that an event is about.
+#[derive(Clone, Copy)]
+struct Link<'a> {
+    node: &'a str,
+    /// `None` if the peer is no node of the cluster, or the event does not name it, as when a pair loses its link.
+    peer: Option<&'a str>,
+}
+
+impl<'a> Link<'a> {
+    /// The detail of an event is the peer's name, or begins with that and a colon.
+    fn of(status: &Status, node: &'a str, detail: &'a str) -> Self {
+        let name = detail.split_once(": ").map_or(detail, |(name, _)| name);
+        Self { node, peer: status.nodes.contains_key(name).then_some(name) }
+    }
+
+    fn may_equal(self, other: Self) -> bool {
+        self.peer.zip(other.peer).is_none_or(|(peer, other_peer)| {
+            [(other.node, other_peer), (other_peer, other.node)].contains(&(self.node, peer))
+        })
     }
 }
 
@@ -312,5 +341,28 @@ backup of R failed on N: D";
             report(&mut state, "b", number, &[kind]);
         }
         assert_eq!(kinds(&state), seen);
+    }
+
+    #[test]
+    fn each_link_of_a_resource_has_its_own_events() {
+        let mut state = ClusterState::default();
+        for node in ["a", "b", "c"] {
+            apply(&mut state, Report::Joined { node: node.into(), daemon: None, at: None });
+        }
+        let reports = [
+            (S::LinkConnected, "a", "b", true),
+            (S::LinkConnected, "a", "c", true),
+            (S::LinkConnected, "b", "a", false),
+            (S::LinkLost, "a", "c: timeout", true),
+            (S::LinkLost, "b", "c: timeout", true),
+            (S::LinkConnected, "c", "b", true),
+            (S::LinkLost, "c", "a: closed", false),
+        ];
+        for (number, (kind, node, detail, is_added)) in (0..).zip(reports) {
+            let (before, event) = (kinds(&state).len(), StorageEvent::new(kind, Timestamp(number), "R", node, detail));
+            let value = Some(StorageReport::new(StorageCondition::default(), 7, number, vec![event]).encode());
+            apply(&mut state, Report::Attribute { node: node.into(), name: storage::attribute("R"), value });
+            assert_eq!(kinds(&state).len() > before, is_added, "{node}: {detail}");
+        }
     }
 }
