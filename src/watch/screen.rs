@@ -83,10 +83,11 @@ fn replication(resource: &ResourceReport) -> Vec<String> {
             volume.disk
         ));
         lines.extend(link.and_then(|link| link.sync).map(progress));
-        if let Some(link) = link.filter(|_| !vitals.map.is_empty()) {
+        let marked_kib = resource.links().filter(|it| it.number == volume.number).map(|it| it.out_of_sync_kib).max();
+        if let Some(kib) = marked_kib.filter(|_| !vitals.map.is_empty()) {
             let cell = |cells: &[u8]| bar(cells.iter().max().map_or(0, |it| (*it).into()), 100);
             let map: String = vitals.map.chunks(4).map(cell).collect();
-            lines.push(format!("    [{map}] {} out of sync", size(link.out_of_sync_kib << 10)));
+            lines.push(format!("    [{map}] {} out of sync", size(kib << 10)));
         }
     }
     for other in status.peers.iter().filter(|other| peer.is_some_and(|peer| peer.name != other.name)) {

@@ -96,14 +96,17 @@ impl Resource {
             .map_or(self.copies.verified_at(volume), |peer| self.peers[peer].volumes[volume].verify.completed_at())
     }
 
+    /// The regions that any other copy lacks. Each shows the copy that lacks most of it, which needs no scan of the bits.
     fn map(&self, volume: VolumeIndex) -> Option<Vec<u8>> {
         let disk = self.volumes[volume].disk.as_ref()?;
-        let slot = disk.try_slot(self.slot_node(volume, self.worst_peer(volume)?).index())?;
+        let slots = self.peers.indices().filter_map(|peer| disk.try_slot(self.slot_node(volume, peer).index()));
+        let slots: BTreeSet<usize> = slots.filter(|slot| disk.bitmap.count(*slot) > 0).collect();
         let percent = |cell: u64| {
             let [first, end] = [cell, cell + 1].map(|edge| BlockIndex(disk.bitmap.blocks() * edge / MAP_CELLS));
-            (disk.bitmap.count_range(slot, first, end) * 100).div_ceil((end.0 - first.0).max(1)) as u8
+            let marked = slots.iter().map(|slot| disk.bitmap.count_range(*slot, first, end)).max().unwrap_or(0);
+            (marked * 100).div_ceil((end.0 - first.0).max(1)) as u8
         };
-        (disk.bitmap.count(slot) > 0).then(|| (0..MAP_CELLS).map(percent).collect())
+        (!slots.is_empty()).then(|| (0..MAP_CELLS).map(percent).collect())
     }
 
     fn volume_status(&self, volume: VolumeIndex) -> VolumeStatus {

@@ -70,19 +70,21 @@ function cluster({ cluster: name, members, nodes, services, failures, leader, ha
     make('p', {}, failed.map(service => action('cleanup', service))));
 }
 
-function side(name, role, disks) {
-  const mood = disk => ({ UpToDate: 'good', Inconsistent: 'busy', Consistent: 'busy' })[disk] ?? 'bad';
+function side(name, role, disks, copyStatus) {
+  const copy = copyStatus?.copies.find(it => it.node === name);
+  const intended = copy?.['is-diskless'] ? 'Diskless' : copy?.['is-asynchronous'] ? 'Outdated' : 'UpToDate';
+  const mood = disk => ({ UpToDate: 'good', Inconsistent: 'busy', Consistent: 'busy', [intended]: 'good' })[disk] ?? 'bad';
   return make('div', { class: `box ${role}` }, make('h3', {}, `${name}: ${role}`),
     disks.map(([label, disk]) => make('p', {}, `${label} `, make('span', { class: mood(disk) }, disk))));
 }
 
-function pair({ node_name, role, volumes }, peer) {
-  const own = side(node_name, role, volumes.map(it => [`volume ${it.number}, ${size(it.size_sectors * 512)}:`, it.disk]));
+function pair({ node_name, role, volumes }, peer, copyStatus) {
+  const own = side(node_name, role, volumes.map(it => [`volume ${it.number}, ${size(it.size_sectors * 512)}:`, it.disk]), copyStatus);
   if (!peer) return own;
   const mood = peer.role === 'Unknown' ? 'bad' : peer.connection === 'Connected' ? 'good' : 'busy';
   const words = `${peer.connection.replace('WFConnection', 'Connecting')}, protocol ${peer.protocol}`;
   return make('div', { class: 'pair' }, own, make('div', { class: `link ${mood}` }, make('p', {}, words)),
-    side(peer.name, peer.role, peer.volumes.map(it => [`volume ${it.number}:`, it.peer_disk])));
+    side(peer.name, peer.role, peer.volumes.map(it => [`volume ${it.number}:`, it.peer_disk]), copyStatus));
 }
 
 function figure(caption, attributes, shape) {
@@ -129,8 +131,10 @@ function copies(status) {
 
 function resource({ status, vitals }, copyStatus) {
   const links = status.peers.flatMap(peer => peer.volumes);
-  const map = link => link.out_of_sync_kib || !copyStatus ? vitals.volumes[status.volumes.findIndex(it => it.number === link.number)] : { map: [] };
-  const pairs = status.peers.length ? status.peers.map(peer => pair(status, peer)) : pair(status);
+  // The map covers all peers, so it is drawn once, with the link that has most to resync.
+  const worst = number => links.filter(it => it.number === number).reduce((one, other) => other.out_of_sync_kib > one.out_of_sync_kib ? other : one);
+  const map = link => link === worst(link.number) ? vitals.volumes[status.volumes.findIndex(it => it.number === link.number)] : { map: [] };
+  const pairs = status.peers.length ? status.peers.map(peer => pair(status, peer, copyStatus)) : pair(status);
   const offered = links.some(link => link.resync_suspended.user) ? 'resume-sync'
     : links.some(link => link.replication.startsWith('Sync')) ? 'pause-sync'
       : links.every(link => link.replication === 'Connected') && 'verify';

@@ -3,6 +3,7 @@
 
 mod damaged_disks;
 mod lab;
+mod monitoring;
 mod sites;
 
 use std::collections::{BTreeMap, BTreeSet};
