@@ -3,12 +3,15 @@
 use super::cluster_handshake::Expectation;
 use super::reply_gate::ReplyGate;
 use super::tenure::Reply;
+use crate::model::time::Instant;
 use crate::replica::index::{IndexVec, PeerIndex};
 
 /// What the cluster manager has granted and reported, and what this node has reported to it.
 #[derive(Debug)]
 pub(in crate::replica) struct LeaseState {
     pub(super) gate: ReplyGate,
+    /// The end of the latest lease. It stays when the grant is dropped.
+    pub(super) last_lease_end: Option<Instant>,
     /// True if the cluster manager was notified that the local disk lacks writes, and has not yet removed it from the
     /// in-sync set.
     pub(super) own_loss_reported: bool,
@@ -27,6 +30,7 @@ impl LeaseState {
     pub(in crate::replica) fn new(is_managed: bool, peers: usize) -> Self {
         Self {
             gate: ReplyGate::new(is_managed),
+            last_lease_end: None,
             own_loss_reported: false,
             peer_loss_reported: (0..peers).map(|_| false).collect(),
             expected: Vec::new(),
@@ -38,6 +42,11 @@ impl LeaseState {
     /// Makes room for one more peer.
     pub(in crate::replica) fn add_peer(&mut self) {
         self.peer_loss_reported.push(false);
+    }
+
+    /// The last time up to `now` at which this node held a lease, so that no other node can have written.
+    pub(in crate::replica) fn held_until(&self, now: Instant) -> Instant {
+        self.last_lease_end.map_or(now, |end| end.min(now))
     }
 
     /// The reply gate, for queries.

@@ -62,7 +62,10 @@ impl Resource {
         let is_mirrored = |volume: &CopyVolume| {
             volume.session.is_some_and(|it| it.stage == CopyStage::Synchronized && self.is_synchronous(it))
         };
-        if self.role == Role::Primary || self.copies.volumes.iter().all(is_mirrored) {
+        if self.role == Role::Primary {
+            return Some(now.since(self.lease.held_until(now)));
+        }
+        if self.copies.volumes.iter().all(is_mirrored) {
             return Some(Duration::ZERO);
         }
         self.copies.own_lag.current_until.map(|until| now.since(until))

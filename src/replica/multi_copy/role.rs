@@ -247,7 +247,7 @@ impl Resource {
             state.verify.forget();
             self.end_grow_with_period(volume);
         }
-        self.copies.own_lag.on_synchronized(self.out.now);
+        self.copies.own_lag.on_synchronized(self.lease.held_until(self.out.now));
         self.note_copy_change();
     }
 }

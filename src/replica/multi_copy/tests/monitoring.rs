@@ -23,3 +23,21 @@ fn map_has_the_regions_that_any_copy_lacks() {
         });
     }
 }
+
+#[test]
+fn lag_of_a_former_primary_begins_at_the_end_of_its_lease() {
+    for mut lab in labs("ccr") {
+        let tenure = lab.view.epoch;
+        lab.call(0, |resource, now, actions| {
+            let grant = Grant { tenure, lease_end: now + SECOND, counts_own: true, counted_peers: 0 };
+            resource.handle(now, Event::Permitted(Some(grant)), actions);
+        });
+        lab.isolate(0);
+        assert_eq!(lab.copy_status(0).copies[0].lag_ms, Some(0));
+        lab.run_for(10 * SECOND);
+        assert!(lab.copy_status(0).copies[0].lag_ms >= Some(9000), "another node may serve by now");
+        lab.command(0, Command::Abdicate).unwrap();
+        lab.run_until("it is demoted", |lab| lab.nodes[0].resource.role() == Role::Secondary);
+        assert!(lab.copy_status(0).copies[0].lag_ms >= Some(9000));
+    }
+}
