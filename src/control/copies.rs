@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 #[serde(default, rename_all = "kebab-case")]
 #[non_exhaustive]
 pub struct CopyStatus {
+    /// The node whose knowledge this is.
+    pub node: String,
+    /// True if this node was promoted outside the cluster.
+    pub is_alone: bool,
     /// The node that holds the grant.
     pub primary: Option<String>,
     /// The node whose copy the Primary reads.
@@ -40,6 +44,10 @@ pub struct CopyDetail {
     pub site: u8,
     /// True if the host has no copy.
     pub is_diskless: bool,
+    /// True if the host is not an active member of the cluster.
+    pub is_offline: bool,
+    /// True if this node knows that a resync of the copy has begun.
+    pub is_resyncing: bool,
     /// True if the copy is outside the Primary's site, and writes do not wait for it.
     pub is_asynchronous: bool,
     /// True if the grant record lists the copy as having every acknowledged write.

@@ -32,7 +32,11 @@ pub(super) async fn adapt(node: &Node, resource: &str, found: Vec<Explanation>) 
     let (resource, own, mut adapted) = (resource.to_owned(), node.name().to_owned(), found.clone());
     let work = move |manager: &Manager| {
         if manager.has_grants(&resource).is_some() {
-            let advice = |resource: &str, node: &str| manager.advice_to_start(resource, node);
+            let is_multi_copy = manager.consensus().latest().grants.copies(&resource).is_some();
+            let advice = |resource: &str, node: &str| {
+                let on_peer = || format!("shimai why {resource}    (on {node}; if it runs there, check the network)");
+                manager.advice_to_start(resource, node).or_else(|| (is_multi_copy && node != own).then(on_peer))
+            };
             adapted.iter_mut().for_each(|explanation| adapt_one(explanation, &resource, &own, &advice));
         }
         adapted

@@ -24,7 +24,7 @@ use crate::control::status::ResourceStatus;
 use crate::control::vitals::Vitals;
 use crate::io::{clock, files};
 use crate::manager::Manager;
-use crate::replica::why::{Explanation, explain};
+use crate::replica::why::{Explanation, explain_with};
 use crate::watch::{LastChecks, Report, ResourceReport, TimelineEntry, Warning};
 
 /// How long a report is cached for network clients: a tenth of the shortest usual interval between load balancer
@@ -131,7 +131,7 @@ impl Cache {
         for ResourceReport { status, .. } in &report.resources {
             let warning =
                 |Explanation { fact, rule, command }| Warning { subject: status.name.clone(), fact, rule, command };
-            let mut found = explain(status);
+            let mut found = explain_with(status, self.copies.get(&status.name));
             if node.has_grants(&status.name).is_some() {
                 found.iter_mut().for_each(|it| adapt_one(it, &status.name, node.name(), &why_command));
             }

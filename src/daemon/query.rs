@@ -12,7 +12,6 @@ use super::storage_status;
 use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::control::{Request, Response, Verb};
 use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::why;
 use crate::replica::why::Explanation;
 use crate::watch::Warning;
 
@@ -198,10 +197,10 @@ pub(super) async fn why(node: &Node, request: &Request, out: &ReplySink) -> Resu
             Some(running) if running.has_died() => vec![why_ended(&name)],
             Some(running) => {
                 running.volumes(request.volume)?;
-                let found = why::explain(&restrict_to_volume(running.status().await?, request.volume));
+                let status = restrict_to_volume(running.status().await?, request.volume);
                 let warnings = running.store_notes(request.volume).await.into_iter().filter(|note| note.is_warning);
-                let of_copies = multi_copy::explain(node, &running).await;
-                warnings.map(|note| note.explanation).chain(of_copies).chain(found).collect()
+                let found = multi_copy::explain(node, &running, &status).await;
+                warnings.map(|note| note.explanation).chain(found).collect()
             }
             None => vec![why_not_up(node, &name, request.volume)?],
         };

@@ -66,7 +66,12 @@ async fn show(node: &Node, request: &Request, out: &ReplySink) -> Result<(), Req
         out.send(Response::Text(text)).await;
     } else {
         for report in reports {
-            out.send(Response::Text(report.text(date))).await;
+            let name = &report.name;
+            let text = match node.find(name).is_some_and(|running| running.is_multi_copy()) {
+                true => format!("{name} has more than two hosts or a quorum, so it has no split brain"),
+                false => report.text(date),
+            };
+            out.send(Response::Text(text)).await;
         }
     }
     RequestError::of_several(errors)

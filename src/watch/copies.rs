@@ -27,13 +27,19 @@ pub(crate) fn status_lines(name: &str, status: &CopyStatus) -> Vec<String> {
     let (in_sync, listed, minimum) = (status.in_sync_count(), status.disks().count(), status.minimum);
     let mut lines =
         vec![format!("{name}: {in_sync} of {listed} copies are in the in-sync set; the minimum is {minimum}")];
-    lines.extend(status.disks().filter_map(copy_fact).map(|fact| format!("{name}: {fact}")));
+    let facts =
+        status.lacks_quorum.then(|| below_minimum(minimum)).into_iter().chain(status.disks().filter_map(copy_fact));
+    lines.extend(facts.map(|fact| format!("{name}: {fact}")));
     for verify in &status.verify {
         let (number, percent) = (verify.volume, verify.done_percent);
         lines.extend(verify.is_running.then(|| format!("{name}/{number}: verify is {percent} % done")));
         lines.extend(findings(verify).into_iter().map(|fact| format!("{name}/{number}: warning: {fact}")));
     }
     lines
+}
+
+fn below_minimum(minimum: usize) -> String {
+    format!("fewer than {minimum} copies are in sync and reachable, so no write is acknowledged")
 }
 
 fn copy_fact(copy: &CopyDetail) -> Option<String> {
@@ -76,24 +82,46 @@ pub(crate) fn warnings(name: &str, status: &CopyStatus) -> Vec<Warning> {
     let mut warn = |fact: String, rule: &str, command: Option<String>| {
         found.push(Warning { subject: name.to_owned(), fact, rule: rule.to_owned(), command });
     };
-    let why_on = |node: &str| Some(format!("shimai why {name}    (on {node})"));
-    if let Some(problem) = &status.problem {
-        let rule = "the cluster's record of the copies decides which of them connect and which may serve";
-        warn(problem.clone(), rule, Some("shimai status".to_owned()));
+    match status.problem.clone() {
+        Some(problem) if status.is_alone => {
+            let rule = "a node that was promoted outside the cluster connects to no other host";
+            warn(problem, rule, Some("shimai cluster resume    (when the other members are back)".to_owned()));
+        }
+        Some(problem) if status.copies.is_empty() => warn(
+            problem,
+            "the hosts of a resource with more than two hosts or a quorum connect only after its first primary --force",
+            Some(format!("shimai primary --force {name}    (once, on the node whose data to keep)")),
+        ),
+        Some(problem) => {
+            let rule = "the cluster's record of the copies decides which of them connect and which may serve";
+            warn(problem, rule, Some("shimai status".to_owned()));
+        }
+        None => {}
     }
     if status.lacks_quorum {
-        let minimum = status.minimum;
         warn(
-            format!("fewer than {minimum} copies are in sync and reachable, so no write is acknowledged"),
+            below_minimum(status.minimum),
             "a write needs the minimum of copies; on-no-quorum decides whether requests wait or fail",
-            Some(format!("shimai status {name}    (then bring back a node or a disk)")),
+            Some(format!(
+                "shimai status    (then bring back a node or a disk; to continue a volume without them: shimai volume set {name} quorum=off)"
+            )),
         );
     }
-    for node in &status.awaited {
+    for copy in status.copies.iter().filter(|copy| status.awaited.contains(&copy.node)) {
+        let node = &copy.node;
         warn(
             format!("replies to clients wait for the copy on {node}"),
             "a copy of the in-sync set must have every acknowledged write, until the cluster removes it from that set",
-            why_on(node),
+            next_command(name, status, copy),
+        );
+    }
+    for CopyDetail { node, .. } in status.copies.iter().filter(|host| host.is_diskless && host.is_offline) {
+        warn(
+            format!("the diskless host {node} is offline"),
+            "a diskless host has no copy, so the volume is as redundant as before",
+            Some(format!(
+                "systemctl start shimaid    (on {node}; if that node is lost for good: shimai volume remove-copy {name} {node})"
+            )),
         );
     }
     for copy in status.disks() {
@@ -102,7 +130,7 @@ pub(crate) fn warnings(name: &str, status: &CopyStatus) -> Vec<Warning> {
             Some(reason) => warn(
                 format!("the copy on {node} is not synchronized: {reason}"),
                 "the Primary resyncs each copy that is connected and has a usable disk",
-                why_on(node),
+                next_command(name, status, copy),
             ),
             None if !copy.is_in_sync_set && !copy.is_asynchronous && status.in_sync_count() > 0 => warn(
                 format!("the copy on {node} is not in the in-sync set"),
@@ -121,6 +149,21 @@ pub(crate) fn warnings(name: &str, status: &CopyStatus) -> Vec<Warning> {
     found
 }
 
+/// The next command for a copy that is not synchronized. For this node's own copy, the reason or the explanation of its
+/// disk or link has one.
+fn next_command(name: &str, status: &CopyStatus, copy: &CopyDetail) -> Option<String> {
+    let node = &copy.node;
+    if copy.is_offline {
+        Some(format!(
+            "systemctl start shimaid    (on {node}; if that node is lost for good: shimai volume replace-copy {name} {node} NODE)"
+        ))
+    } else if copy.is_resyncing {
+        Some(format!("shimai wait-sync {name}"))
+    } else {
+        (*node != status.node).then(|| format!("shimai why {name}    (on {node})"))
+    }
+}
+
 /// What `primary --force` on node `own` would discard. `None` if that copy has every acknowledged write.
 pub(crate) fn force_warning(name: &str, own: &str, is_inconsistent: bool, status: &CopyStatus) -> Option<String> {
     let copy = status.copies.iter().find(|copy| copy.node == own).filter(|copy| !copy.is_in_sync_set)?;
@@ -131,8 +174,8 @@ pub(crate) fn force_warning(name: &str, own: &str, is_inconsistent: bool, status
     let others = others.join(", ");
     Some(match copy.lag_ms {
         _ if is_inconsistent => format!(
-            "{name}: the copy on {own} is Inconsistent: blank, or a mixture of old and new blocks. A volume may have a \
-             consistent snapshot from before the resync. This will discard the data of these nodes: {others}"
+            "{name}: the copy on {own} is Inconsistent: blank, or a mixture of old and new blocks. A volume may have the \
+             consistent snapshot before-resync-{own}. This will discard the data of these nodes: {others}"
         ),
         Some(lag_ms) if copy.is_asynchronous => {
             let seconds = seconds(lag_ms);

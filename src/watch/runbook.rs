@@ -84,7 +84,7 @@ This command names the copy and the next step:
 ## A disk of {resource} has failed on {node}
 
 Another node serves the clients. Replace {disks}, then run `shimai create-md {resource}/NUMBER` and
-`shimai attach {resource}/NUMBER` on {node}.
+`shimai attach {resource}/NUMBER` on {node}. For a disk in a pool, run `shimai volume replace-disk {resource} {node}` instead.
 
 ## Every month: {resource}
 

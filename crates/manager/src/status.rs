@@ -14,7 +14,7 @@ use shimai_cluster::plan::Plan;
 use shimai_cluster::quorum::VoterSet;
 use shimai_cluster::report::forecast::{SimulatedFailures, forecast};
 use shimai_cluster::report::overview::{LeaderActivity, MemberLine, Overview, PathLine, RejectedPeer};
-use shimai_cluster::report::status_text;
+use shimai_cluster::report::{health, status_text};
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_cluster::status::{Status, Timestamp};
 use shimai_cluster::{differences, effective, schedule, self_stop, why_as_written};
@@ -152,8 +152,12 @@ impl Manager {
     /// more.
     #[must_use]
     pub fn votes(&self, is_explained: bool) -> String {
-        let electorate = self.electorate(&self.consensus().latest());
-        if is_explained { electorate.explain() } else { electorate.status() }
+        let state = self.consensus().latest();
+        let electorate = self.electorate(&state);
+        if !is_explained {
+            return electorate.status();
+        }
+        [vec![electorate.explain()], health::volumes_at_minimum(&state)].concat().join("\n\n")
     }
 
     /// Predicts the effect of lost members, cut links and failed disks, as text.

@@ -7,11 +7,11 @@ use crate::control::copies::CopyStatus;
 use crate::control::status::ResourceStatus;
 use crate::daemon::node::Node;
 use crate::daemon::running::RunningResource;
-use crate::daemon::{member_calls, volumes};
+use crate::daemon::{cluster_advice, member_calls, volumes};
 use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 use crate::model::copies::CopySet;
-use crate::replica::why::Explanation;
+use crate::replica::why::{self, Explanation};
 use crate::watch::{Warning, copies};
 
 const TOPIC: &str = "copy-status";
@@ -52,13 +52,23 @@ pub(in crate::daemon) async fn status_lines(node: &Node, statuses: &[ResourceSta
     lines
 }
 
-/// Explains what is wrong with the copies of a resource, or with its configuration file.
-pub(in crate::daemon) async fn explain(node: &Node, running: &RunningResource) -> Vec<Explanation> {
-    let status = running.copy_status().await.ok().flatten();
-    let warnings = status.iter().flat_map(|status| copies::warnings(running.name(), status));
+/// Explains what is wrong with a running resource of either kind: its copies, its configuration file, and its `status`.
+pub(in crate::daemon) async fn explain(
+    node: &Node,
+    running: &RunningResource,
+    status: &ResourceStatus,
+) -> Vec<Explanation> {
+    let (name, of_copies) = (running.name(), running.copy_status().await.ok().flatten());
+    let warnings = of_copies.iter().flat_map(|of_copies| copies::warnings(name, of_copies));
     let mut found: Vec<_> =
         warnings.map(|Warning { fact, rule, command, .. }| Explanation { fact, rule, command }).collect();
     found.extend(configuration_mismatch(node, running));
+    found.extend(why::explain_with(status, of_copies.as_ref()));
+    if found.is_empty() && of_copies.is_some() {
+        // A copy does not know the state of the others, or what a verify has found.
+        let of_cluster = cluster_advice::warnings(node, Some(name)).await.into_iter().map(|(_, warning)| warning);
+        found.extend(of_cluster.filter(|warning| warning.command != Some(format!("shimai why {name}"))));
+    }
     found
 }
 

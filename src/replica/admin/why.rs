@@ -16,6 +16,7 @@ mod replication;
 use self::connection::{connection, unannounced_volumes};
 use self::disk::{disk, restore_data_command};
 use self::replication::replication;
+use crate::control::copies::CopyStatus;
 use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::model::state::{ConnectionState, DiskState, Role};
 
@@ -37,9 +38,19 @@ fn explanation(fact: impl Into<String>, rule: &str, command: impl Into<Option<St
 /// Lists all problems of a resource, the most urgent first.
 #[must_use]
 pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
-    let mut found = suspended(status);
-    // With several peers, the status of the copies explains an old disk. These explanations assume a single peer.
-    let is_explained = |disk: DiskState| !status.shows_multi_copy_rules() || disk <= DiskState::Failed;
+    explain_with(status, None)
+}
+
+/// As [`explain`]. With the `copies` of a multi-copy resource, it leaves out what the warnings about those explain.
+pub(crate) fn explain_with(status: &ResourceStatus, copies: Option<&CopyStatus>) -> Vec<Explanation> {
+    let is_multi_copy = copies.is_some() || status.shows_multi_copy_rules();
+    // Without the cluster's record of the copies, no host connects and none is promoted.
+    let is_recorded = copies.is_none_or(|copies| !copies.copies.is_empty());
+    let is_offline =
+        |peer: &PeerStatus| copies.iter().flat_map(|it| &it.copies).any(|it| it.is_offline && it.node == peer.name);
+    let mut found = suspended(status, is_multi_copy);
+    // The explanations of an old disk assume a single peer.
+    let is_explained = |disk: DiskState| !is_multi_copy || disk <= DiskState::Failed;
     for volume in status.volumes.iter().filter(|volume| is_explained(volume.disk)) {
         let peer = sole_peer(status).and_then(|peer| Some((peer, peer.volume(volume.number)?)));
         // A volume that the peer lacks cannot get data from there, and `connection` already explains it.
@@ -48,20 +59,16 @@ pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
             found.extend(disk(status, volume, peer));
         }
     }
-    for peer in &status.peers {
+    for peer in status.peers.iter().filter(|peer| is_recorded && !is_offline(peer)) {
         found.extend(connection(status, peer));
-        for volume in peer
-            .volumes
-            .iter()
-            .filter(|it| !status.shows_multi_copy_rules() || it.replication > ConnectionState::Connected)
-        {
+        for volume in peer.volumes.iter().filter(|it| !is_multi_copy || it.replication > ConnectionState::Connected) {
             match causes::stalled(status, peer, volume) {
                 Some(stalled) => found.push(stalled),
                 None => found.extend(replication(status, peer, volume)),
             }
         }
     }
-    found.extend(role(status));
+    found.extend(role(status).filter(|_| is_recorded));
     found.iter_mut().filter_map(|explanation| explanation.command.as_mut()).for_each(causes::add_consequences);
     found
 }
@@ -92,7 +99,7 @@ fn reconnect_command(name: &str, peer: Option<&PeerStatus>, notes: &[&str]) -> S
 }
 
 /// Explains why application I/O is suspended.
-fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
+fn suspended(status: &ResourceStatus, is_multi_copy: bool) -> Vec<Explanation> {
     let name = &status.name;
     let mut found = Vec::new();
     if status.suspended.user {
@@ -110,7 +117,7 @@ fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
             restore_data_command(status),
         ));
     }
-    if status.peers.len() > 1 {
+    if is_multi_copy {
         // The status of the copies explains why replies are held.
     } else if status.suspended.fencing && status.is_granted {
         found.push(explanation(

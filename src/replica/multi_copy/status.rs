@@ -14,6 +14,9 @@ use crate::replica::index::PeerIndex;
 use crate::replica::node_set::NodeSet;
 use crate::replica::resync::progress::BLOCK_KIB;
 
+const RESYNCING: &str = "it is being resynced";
+const OFFLINE: &str = "the cluster has lost this node";
+
 impl Obstacle {
     fn text(self) -> &'static str {
         match self {
@@ -36,7 +39,8 @@ impl Resource {
         let has_shared_slot =
             self.volumes.iter().filter_map(|volume| volume.disk.as_ref()).any(|disk| disk.bitmap.is_shared());
         let problem = self.configuration_problem().or_else(|| self.copies.handler_failure.clone());
-        let status = CopyStatus { has_shared_slot, problem, ..CopyStatus::default() };
+        let (node, is_alone) = (self.settings.node_name.clone(), self.copies.is_alone());
+        let status = CopyStatus { node, is_alone, has_shared_slot, problem, ..CopyStatus::default() };
         let Some(view) = &self.copies.view else { return Some(status) };
         let site = view.holder.as_ref().and_then(|holder| view.set.site_of(holder)).unwrap_or(view.set.site);
         let session_source =
@@ -82,6 +86,7 @@ impl Resource {
             node: name.clone(),
             site: host.site,
             is_diskless: host.is_diskless,
+            is_offline: view.offline.contains(name) && *name != self.settings.node_name,
             is_asynchronous: host.site != site && !view.required.contains(name),
             is_in_sync_set: view.counted.contains(name),
             ..CopyDetail::default()
@@ -95,14 +100,15 @@ impl Resource {
             Some(peer) if self.role == Role::Primary => {
                 (Some(self.is_synchronized(peer)), self.peer_lag(peer, now), self.peer_reason(peer))
             }
-            Some(_) => (None, None, None),
+            Some(_) => (None, None, detail.is_offline.then_some(OFFLINE)),
             None => {
                 let reason = "this node's configuration lacks that host, or gives it another node-id";
                 ((self.role == Role::Primary).then_some(false), None, Some(reason))
             }
         };
         let lag_ms = lag.map(|lag| lag.as_millis() as u64);
-        CopyDetail { marked_kib, is_synchronized, lag_ms, reason: reason.map(str::to_owned), ..detail }
+        let is_resyncing = reason == Some(RESYNCING);
+        CopyDetail { marked_kib, is_resyncing, is_synchronized, lag_ms, reason: reason.map(str::to_owned), ..detail }
     }
 
     /// `None` while there is no Primary to be synchronized with.
@@ -118,7 +124,7 @@ impl Resource {
         let has_session = self.volumes.indices().any(|volume| self.copy_stage(volume).is_some());
         match self.disk_fitness() {
             DiskFitness::Missing => Some(Obstacle::NoDisk.text()),
-            _ if has_session => (self.is_own_copy_synchronized() == Some(false)).then_some("it is being resynced"),
+            _ if has_session => (self.is_own_copy_synchronized() == Some(false)).then_some(RESYNCING),
             DiskFitness::Foreign => Some(Obstacle::Foreign.text()),
             DiskFitness::NeedsFullResync => Some(Obstacle::Incomplete.text()),
             _ => (self.is_own_copy_synchronized() == Some(false)).then_some("the Primary does not replicate to it"),
@@ -131,10 +137,10 @@ impl Resource {
         };
         match self.copy_state(peer) {
             CopyState::Synchronized => None,
-            _ if self.copies.members.offline.contains(self.node_of(peer)) => Some("the cluster has lost this node"),
+            _ if self.copies.members.offline.contains(self.node_of(peer)) => Some(OFFLINE),
             CopyState::Disconnected => Some("it is not connected to the Primary"),
             CopyState::Unusable => self.volumes.indices().find_map(obstacle).map(Obstacle::text),
-            CopyState::Resyncing => Some("it is being resynced"),
+            CopyState::Resyncing => Some(RESYNCING),
             _ => Some("its resync has not begun"),
         }
     }

@@ -51,6 +51,7 @@ fn force_warns_only_outside_the_in_sync_set_and_gives_the_lag() {
     assert!(warning.contains("at most 1.2 s behind") && warning.ends_with("a, b"), "{warning}");
     let warning = force_warning("r", "far", true, &status).unwrap();
     assert!(warning.contains("is Inconsistent") && !warning.contains("behind"), "{warning}");
+    assert!(warning.contains("snapshot before-resync-far"), "{warning}");
     status.copies[2].lag_ms = None;
     assert!(force_warning("r", "far", false, &status).unwrap().contains("is unknown"));
     status.copies.iter_mut().for_each(|copy| copy.is_in_sync_set = false);
@@ -84,4 +85,24 @@ fn only_other_copy_is_healthy_if_it_is_asynchronous() {
     assert_eq!(check(&status), None);
     status.peers[0].protocol = Some('C');
     assert_eq!(check(&status).as_deref(), Some("data: Outdated"));
+}
+
+#[test]
+fn next_command_fits_the_state_of_the_copy_and_never_repeats_why_on_this_node() {
+    let command = |own: &str, is_offline, is_resyncing| {
+        let mut status = CopyStatus { node: own.into(), ..healthy() };
+        let copy = &mut status.copies[1];
+        (copy.reason, copy.is_offline, copy.is_resyncing) = (Some("a reason".into()), is_offline, is_resyncing);
+        warnings("r", &status).remove(0).command.unwrap_or_default()
+    };
+    assert_eq!(command("a", false, false), "shimai why r    (on b)");
+    assert_eq!(command("b", false, false), "");
+    assert_eq!(command("a", false, true), "shimai wait-sync r");
+    assert!(command("a", true, false).ends_with("lost for good: shimai volume replace-copy r b NODE)"));
+}
+
+#[test]
+fn status_says_that_writes_wait_below_the_minimum() {
+    let lines = status_lines("r", &CopyStatus { lacks_quorum: true, ..healthy() });
+    assert_eq!(lines[1], "r: fewer than 2 copies are in sync and reachable, so no write is acknowledged");
 }

@@ -14,7 +14,7 @@ use crate::effective::copies::{NO_HOST_NOTE, TOO_FEW_COPIES_NOTE, note_attribute
 use crate::plan::{Placement, Plan, Reason, Task};
 use crate::status::{NodeStatus, Status, Timestamp, code};
 
-const DATA_LOSS_WARNING: &str = "primary --force discards all data that only the other node has";
+const DATA_LOSS_WARNING: &str = "primary --force discards all data that only other nodes have";
 
 /// The suggested command for the primitive `service`; `None` if the plan needs no intervention.
 pub(crate) fn remedy(
@@ -130,9 +130,11 @@ fn missing_copy_command(status: &Status, plan: &Plan, service: &str) -> Option<S
     hosts.find_map(|(name, state)| node_online_command(name, state))
 }
 
-/// Adds what to do if the copy that `advice` brings back no longer exists.
+/// Adds what to do if no copy that `advice` could bring back exists any more.
 fn with_last_resort(advice: &str, volume: &str) -> String {
-    format!("{advice}    (only if that copy is lost for good: shimai primary --force {volume}; {DATA_LOSS_WARNING})")
+    format!(
+        "{advice}    (only if every up-to-date copy is lost for good: shimai primary --force {volume}; {DATA_LOSS_WARNING})"
+    )
 }
 
 /// The command that lets a node in `state` run services again; `None` if it is online.

@@ -9,7 +9,7 @@ use std::fmt;
 use serde::Serialize;
 
 use super::overview::Overview;
-use crate::catalog::PoolUsage;
+use crate::catalog::{PoolUsage, is_online};
 use crate::commands::draft;
 use crate::configuration::{Configuration, Role};
 use crate::grants::{CopyRecord, Record};
@@ -182,11 +182,15 @@ pub fn of_storage(
         if let Some(kib) =
             differences::reported_differences(&state.status, resource).map(differences::VerifyDifferences::kib).max()
         {
+            let command = match state.grants.copies(resource) {
+                Some(_) => format!("shimai differences {resource}    (on the Primary)"),
+                None => format!("shimai differences {resource}    (on a node that has the volume)"),
+            };
             found.push(warning(
                 resource,
                 format!("{kib} KiB differ between the copies"),
                 "a failover would change what applications read",
-                format!("shimai differences {resource}    (on a node that has the volume)"),
+                command,
             ));
         }
     }
@@ -286,7 +290,7 @@ fn of_grant(
     };
     let replicas: Vec<&String> = record.counted.keys().filter(is_active).filter(|node| !is_down(node)).collect();
     if let Some(copies) = state.grants.copies(resource) {
-        found.extend(of_copies(resource, (record, copies), &replicas, advice));
+        found.extend(of_copies(state, resource, (record, copies), &replicas, advice));
         return found;
     }
     let [only] = replicas[..] else { return found };
@@ -307,6 +311,7 @@ fn of_grant(
 
 /// Warnings about the synchronous copies of a multi-copy volume. `in_use` has the members of the in-sync set that run.
 fn of_copies(
+    state: &ClusterState,
     resource: &str,
     (record, copies): (&Record, &CopyRecord),
     in_use: &[&String],
@@ -326,14 +331,40 @@ fn of_copies(
         ));
     }
     found.extend(missing.map(|node| {
+        let command = match state.members.contains_key(node) {
+            true => advice(resource, node).unwrap_or_else(|| format!("shimai why {resource}    (on {node})")),
+            false => {
+                format!("shimai volume replace-copy {resource} {node} NODE    ({node} is not a member of the cluster)")
+            }
+        };
         warning(
             resource,
             format!("{node} has no up-to-date copy in use"),
             "the volume survives fewer failures until that copy is in sync",
-            advice(resource, node).unwrap_or_else(|| format!("shimai why {resource}    (on {node})")),
+            command,
         )
     }));
     found
+}
+
+/// One sentence for each multi-copy volume that has no more copies in sync than its minimum. The votes do not show that
+/// it cannot lose another node.
+#[must_use]
+pub fn volumes_at_minimum(state: &ClusterState) -> Vec<String> {
+    let note = |resource: String| {
+        let (record, copies) = state.grants.record(&resource).zip(state.grants.copies(&resource))?;
+        let site = copies.serving_site(record);
+        let online: Vec<&str> = copies.members_in(record, site).filter(|node| is_online(state, node)).collect();
+        let nodes = online.join(", ");
+        (online.len() == copies.minimum(site))
+            .then(|| format!("{resource} has no more copies in sync than its minimum, so its writes stop without any of these nodes: {nodes}"))
+    };
+    state
+        .configuration()
+        .into_iter()
+        .flat_map(|it| effective::granted_volumes(it).into_values())
+        .filter_map(note)
+        .collect()
 }
 
 #[cfg(test)]

@@ -76,3 +76,19 @@ fn failed_stop_is_shown_as_blocked_with_its_cure() {
     let line = render_sections(&StatusHeader::default(), &configuration, &sample.plan(), &["web".into()]);
     assert!(line.ends_with("FAILED a (blocked)"), "{line}");
 }
+
+#[test]
+fn volume_that_cannot_lose_another_copy_is_named_with_its_nodes() {
+    let mut sample = Sample::with_copies("a b c | far", 2, "a b c");
+    assert_eq!(volumes_at_minimum(&sample.state), [""; 0]);
+    sample.lose("b");
+    assert!(volumes_at_minimum(&sample.state)[0].ends_with("without any of these nodes: a, c"));
+}
+
+#[test]
+fn copy_of_a_node_that_has_left_the_cluster_is_to_be_replaced() {
+    let mut sample = Sample::with_copies("a b c", 2, "a b");
+    sample.state.members.remove("c");
+    let found = of_storage(&sample.state, &effective::configuration(&sample.state), &|_, _| None);
+    assert!(found.iter().any(|it| it.command.starts_with("shimai volume replace-copy data c NODE")), "{found:?}");
+}
