@@ -90,8 +90,8 @@ fn execute(arguments: &Arguments) -> anyhow::Result<u8> {
             {
                 return Ok(exit);
             }
-            if let Some(request) = super::storage::group_request(&group.words()) {
-                return Ok(administer::run_admin_command(arguments, request)?.unwrap_or(EXIT_EXECUTION));
+            if let Some(result) = super::storage::perform_group_command(arguments, &group.words()) {
+                return result;
             }
             if let Group::Timeline(_) = group {
                 return timeline::timeline(&arguments.common, &group.words());
@@ -108,8 +108,9 @@ fn execute(arguments: &Arguments) -> anyhow::Result<u8> {
     if let Command::Status(status) = &mut arguments.command {
         status.verbose |= arguments.common.added.full;
     }
+    let is_for_daemon = arguments.command.request().is_some();
     if let Some(target) = arguments.command.target_mut() {
-        match target_forms::resolve_target(&arguments.common, target.clone())? {
+        match target_forms::resolve_target(&arguments.common, target.clone(), is_for_daemon)? {
             Ok(named) => *target = named,
             Err(exit) => return Ok(exit),
         }
@@ -210,6 +211,14 @@ mod tests {
         }
         for line in ["shimai --help", "shimai --version", "shimai status --help"] {
             assert_eq!(exit(line), 0, "{line}");
+        }
+    }
+
+    #[test]
+    fn evacuate_without_exactly_one_node_is_a_usage_error_without_a_daemon() {
+        for rest in ["", "a b", "--all", "a --wait"] {
+            let line = format!("shimai --run-dir /nonexistent node evacuate {rest}");
+            assert_eq!(run_with_exit_code(&Arguments::try_parse_from(line.split_whitespace()).unwrap()), 1, "{line}");
         }
     }
 

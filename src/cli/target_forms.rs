@@ -1,6 +1,6 @@
 //! The additional target forms of `drbdadm`. `minor-N` is the volume with that minor number on this node.
-//! `RESOURCE:PEER` is a resource's connection to one peer; a resource has only one, so this means the resource if the
-//! peer name matches.
+//! `RESOURCE:PEER` is a resource's connection to one peer; it means the resource if the peer name matches.
+//! The daemon acts on all peers of a resource, so its commands refuse this form if there are several.
 
 use super::arguments::{Common, Target};
 use super::configuration;
@@ -11,7 +11,11 @@ const EXIT_USAGE: u8 = 1;
 
 /// Converts a target to `RESOURCE[/VOLUME]`. For an unknown minor number or peer, prints an error and returns the exit
 /// code.
-pub(super) fn resolve_target(common: &Common, target: Target) -> anyhow::Result<Result<Target, u8>> {
+pub(super) fn resolve_target(
+    common: &Common,
+    target: Target,
+    is_for_daemon: bool,
+) -> anyhow::Result<Result<Target, u8>> {
     let has_peer = target.resource.as_deref().is_some_and(|name| name.contains(':'));
     let minor = target.resource.as_deref().and_then(minor);
     if !has_peer && minor.is_none() {
@@ -22,6 +26,17 @@ pub(super) fn resolve_target(common: &Common, target: Target) -> anyhow::Result<
         Ok(config) => config,
         Err(exit) => return Ok(Err(exit)),
     };
+    let named = target.resource.as_deref().and_then(|name| name.rsplit_once(':')).filter(|_| is_for_daemon);
+    if let Some((name, peer)) = named {
+        // The files may still have a resource that was adopted and has gained copies since.
+        let of_volume = configuration::volume_configs(common, Some(name)).pop();
+        if of_volume.as_ref().unwrap_or(&config).resolve(name, &node).is_ok_and(|resource| resource.peers.len() > 1) {
+            remark!(
+                "{name} has several peers, and this command cannot act on {peer} alone; leave out :{peer} to act on all, or run it on {peer}"
+            );
+            return Ok(Err(EXIT_USAGE));
+        }
+    }
     let resolve = |config: &Config| match minor {
         Some(minor) => find_by_minor(config, &node, minor, &target)
             .ok_or_else(|| format!("no volume of node {node} has the minor number {minor}")),

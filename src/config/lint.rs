@@ -191,7 +191,7 @@ impl Lints<'_> {
             if let HostKind::Stacked(lower) = &host.kind {
                 self.report(
                     &host.place,
-                    format!("resource {} is stacked on {lower}; stacking is not supported", resource.name),
+                    format!("resource {} is stacked on {lower}; stacking is not supported, so add the third host to {lower} with protocol A", resource.name),
                 );
             }
             if host.proxy.is_some() {

@@ -327,7 +327,7 @@ impl Node {
             let message = error.to_string();
             match error {
                 ResolveError::UnknownResource { .. } | ResolveError::NotForThisNode { .. } => {
-                    RequestError::Unknown { message }
+                    RequestError::Unknown { message: self.why_not_a_host(name).unwrap_or(message) }
                 }
                 ResolveError::Stacked { .. } => RequestError::Unsupported { message },
                 _ => RequestError::Configuration { message },
@@ -337,6 +337,15 @@ impl Node {
             node_ids::keep(config, &running.resource(), &mut resource);
         }
         Ok(resource)
+    }
+
+    /// The message for a catalog volume that other nodes have.
+    fn why_not_a_host(&self, name: &str) -> Option<String> {
+        let state = self.try_manager()?.consensus().latest();
+        let volume =
+            state.catalog().volumes.get(name).filter(|it| !it.copies.is_empty() && it.host(&self.name).is_none())?;
+        let hosts = Vec::from_iter(volume.hosts().map(|(node, _)| node.as_str())).join(", ");
+        Some(format!("this node is not a host of the volume {name}; run the command on one of these nodes: {hosts}"))
     }
 
     /// Refuses a resource that is part of a `resync-after` cycle.

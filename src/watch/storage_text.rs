@@ -106,7 +106,15 @@ pub(crate) fn explain_hosts(volume: &VolumeView) -> Vec<Warning> {
         };
         Some(note(name, fact, rule, format!("shimai volume show {name}")))
     };
-    volume.copies.iter().chain(&volume.diskless_hosts).filter_map(explain).collect()
+    let site_change = volume.moving_to.as_ref().zip(volume.primary.as_ref()).map(|(node, primary)| {
+        note(
+            name,
+            format!("the volume is moving to the site of {node}"),
+            "the Primary moves as soon as the copies of that site are connected and have every write",
+            format!("shimai volume move-site {name} {primary}    (only to cancel the change)"),
+        )
+    });
+    volume.copies.iter().chain(&volume.diskless_hosts).filter_map(explain).chain(site_change).collect()
 }
 
 /// Explains why the last operation or snapshot of a volume had no effect, if so.

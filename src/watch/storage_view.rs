@@ -47,7 +47,7 @@ pub(crate) struct VolumeView {
     pub(crate) size: u64,
     pub(crate) pool: String,
     /// `creating`, `growing`, `rolling-back`, `replacing`, `adding-copy`, `removing-copy`, `converting`, `deleting`,
-    /// `stopped`, `formatting`, `degraded` or `ready`. It is `unknown` on a node without quorum.
+    /// `changing-site`, `stopped`, `formatting`, `degraded` or `ready`. It is `unknown` on a node without quorum.
     pub(crate) state: String,
     pub(crate) primary: Option<String>,
     /// The NBD URI on the Primary.
@@ -58,6 +58,9 @@ pub(crate) struct VolumeView {
     /// How many copies of the serving site must have a write. `None` for a two-copy volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) minimum: Option<usize>,
+    /// A copy of the site that the volume is moving to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) moving_to: Option<String>,
     /// The mount point.
     pub(crate) mount: Option<String>,
     pub(crate) vip: Option<String>,
@@ -188,7 +191,7 @@ impl CopyView {
             is_online: catalog::is_online(state, node),
             is_in_sync,
             site: host.map(|host| host.site),
-            is_asynchronous: catalog::is_asynchronous(state, name, node),
+            is_asynchronous: host.is_some_and(|host| Some(host.site) != catalog::serving_site(state, name)),
             is_filling: host.is_some_and(|host| !host.is_diskless) && !catalog::is_filled(state, name, node),
             is_leaving: catalog::is_leaving(state, name, node),
             replaced_by: host.and_then(|host| host.replaced_by.clone()),
@@ -224,18 +227,23 @@ impl VolumeView {
         let masked = |(key, value): (&String, &String)| {
             (key.clone(), if key.ends_with("secret") { "****".to_owned() } else { value.clone() })
         };
+        let sites = catalog::copy_set(state, name).zip(catalog::serving_site(state, name));
+        let moving_to = sites
+            .filter(|(set, serving)| set.site != *serving)
+            .and_then(|(set, _)| set.copies().find(|(_, host)| host.site == set.site).map(|(node, _)| node.to_owned()));
         let mut snapshots: Vec<_> = volume.snapshots.iter().collect();
         snapshots.sort_by_key(|(_, snapshot)| snapshot.at);
         Self {
             name: name.to_owned(),
             size: volume.size,
             pool: volume.pool.clone(),
-            state: state_name(volume, primary.is_some(), &copies, &diskless_hosts).to_owned(),
+            state: state_name(volume, (primary.is_some(), moving_to.is_some()), &copies, &diskless_hosts).to_owned(),
             primary: primary.map(str::to_owned),
             uri: None,
             copies,
             diskless_hosts,
-            minimum: catalog::copy_set(state, name).map(|set| set.minimum(set.site)),
+            minimum: sites.map(|(set, serving)| set.minimum(serving)),
+            moving_to,
             mount: volume.mount.as_ref().map(|mount| mount.directory.clone()),
             vip: volume.vip.clone(),
             options: volume.options.iter().map(masked).chain(rebuild_after).collect(),
@@ -246,7 +254,12 @@ impl VolumeView {
     }
 }
 
-fn state_name(volume: &Volume, has_primary: bool, copies: &[CopyView], diskless_hosts: &[CopyView]) -> &'static str {
+fn state_name(
+    volume: &Volume,
+    (has_primary, is_moving): (bool, bool),
+    copies: &[CopyView],
+    diskless_hosts: &[CopyView],
+) -> &'static str {
     let mount = volume.mount.as_ref().map(|mount| mount.state);
     match volume.operation.as_ref().map(|operation| &operation.kind) {
         Some(OperationKind::Create) => "creating",
@@ -258,6 +271,7 @@ fn state_name(volume: &Volume, has_primary: bool, copies: &[CopyView], diskless_
         Some(OperationKind::Convert) => "converting",
         Some(_) => "replacing",
         None if !has_primary => "stopped",
+        None if is_moving => "changing-site",
         None if mount == Some(MountState::Unformatted) => "formatting",
         None if volume.needs_resize || mount == Some(MountState::NeedsGrow) => "growing",
         None if !copies

@@ -17,7 +17,7 @@ use shimai_cluster::report::overview::{LeaderActivity, MemberLine, Overview, Pat
 use shimai_cluster::report::{health, status_text};
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_cluster::status::{Status, Timestamp};
-use shimai_cluster::{differences, effective, schedule, self_stop, why_as_written};
+use shimai_cluster::{catalog, differences, effective, schedule, self_stop, why_as_written};
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
@@ -38,11 +38,12 @@ impl Manager {
         (state, configuration, plan)
     }
 
-    /// Why a configuration should not come into force: it would move a volume to a copy that differs.
+    /// Why a configuration should not come into force: it would move a volume to a copy that differs, or to another site.
     pub(super) fn unsafe_move_reason(&self, state: &ClusterState, written: &Configuration) -> Option<String> {
         let configuration = effective::compiled(written);
         let status = self.scheduler_status(state, &configuration);
-        differences::move_warning(&configuration, &status, &schedule(&configuration, &status, now()))
+        catalog::move_objection(state, written)
+            .or_else(|| differences::move_warning(&configuration, &status, &schedule(&configuration, &status, now())))
     }
 
     /// The scheduler's input status, as seen from this member.

@@ -44,11 +44,19 @@ pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> anyh
     Ok(run_admin_command(arguments, request(&change))?.unwrap_or(EXIT_USAGE))
 }
 
-/// The request for a command of the cluster manager's groups that works on the catalog: `node evacuate NODE`.
-pub(super) fn group_request(words: &[String]) -> Option<Request> {
-    let [group, command, node] = words else { return None };
-    let is_evacuate = group == "node" && command == "evacuate" && !node.starts_with('-');
-    is_evacuate.then(|| request(&StorageCommand::Volume(VolumeCommand::Evacuate { node: node.clone() })))
+/// Runs the command of the cluster manager's groups that works on the catalog, `node evacuate NODE`. `None` for any other.
+pub(super) fn perform_group_command(arguments: &Arguments, words: &[String]) -> Option<anyhow::Result<u8>> {
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    Some(match words.strip_prefix(&["node", "evacuate"])? {
+        [node] if !node.starts_with('-') => {
+            let command = StorageCommand::Volume(VolumeCommand::Evacuate { node: (*node).to_owned() });
+            run_admin_command(arguments, request(&command)).map(|exit| exit.unwrap_or(EXIT_USAGE))
+        }
+        _ => {
+            remark!("shimai: this command takes one node and no options; usage: node evacuate NODE");
+            Ok(EXIT_USAGE)
+        }
+    })
 }
 
 /// Whether a request takes as long as there is data to copy, and so has no default timeout.

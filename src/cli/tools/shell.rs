@@ -188,7 +188,7 @@ pub(super) fn run_query(common: &Common, query: Query, targets: &[String]) -> Re
 }
 
 pub(super) fn parse_target(common: &Common, argument: &str) -> Result<Target, ToolError> {
-    target_forms::resolve_target(common, argument.parse().map_err(usage_error)?)
+    target_forms::resolve_target(common, argument.parse().map_err(usage_error)?, false)
         .map_err(execution_error)?
         .map_err(already_reported)
 }

@@ -1,6 +1,6 @@
 //! Tests of the copy set that a configuration describes.
 
-use crate::config::{Config, MemoryFiles};
+use crate::config::{Config, MemoryFiles, SupportedLimits};
 use crate::model::copies::CopySet;
 
 const MESH: &str = "connection-mesh { hosts a b c; }";
@@ -85,4 +85,17 @@ fn unsupported_configuration_is_refused_with_the_way_forward() {
         let error = copy_set(hosts, &sections).expect_err(&sections);
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn lint_names_a_resource_that_cannot_lose_one_copy() {
+    let limits = SupportedLimits { peers_max: 7, macs: Vec::new(), digests: Vec::new() };
+    let lints = |hosts, sections: &str| {
+        config(hosts, sections).lint(None, &limits).iter().map(ToString::to_string).collect::<String>()
+    };
+    assert!(lints("abc", &format!("{MESH} net {{ protocol A; }}")).contains("cannot fail over"));
+    assert!(
+        lints("abcd", &format!("{MESH} {FAR} options {{ quorum 3; }}")).contains("stops writing when one copy is lost")
+    );
+    assert!(!lints("abC", &format!("{MESH} options {{ quorum majority; }}")).contains("resource r "));
 }

@@ -3,6 +3,7 @@
 use super::Lints;
 use crate::config::copies::copy_set;
 use crate::config::syntax::{Document, ResourceConfig};
+use crate::model::copies::CopySet;
 
 /// The options that only the two-copy rules use.
 const UNUSED_OPTIONS: &[&str] = &[
@@ -17,7 +18,7 @@ const UNUSED_OPTIONS: &[&str] = &[
 ];
 
 pub(super) fn resource(document: &Document, resource: &ResourceConfig, lints: &mut Lints<'_>) {
-    if let Err(message) = copy_set(document, &resource.name) {
+    if let Some(message) = copy_set(document, &resource.name).map_or_else(Some, |set| weakness(&resource.name, &set)) {
         lints.report(&resource.place, message);
     }
     let inherited = resource.template.as_ref().map(|(_, template)| &**template).or(document.common.as_ref());
@@ -32,5 +33,23 @@ pub(super) fn resource(document: &Document, resource: &ResourceConfig, lints: &m
                 format!("{option} has no effect in {name}, which has more than two hosts or a quorum"),
             );
         }
+    }
+}
+
+/// Why a resource with several sites cannot lose one copy. It may do so in DRBD 9, where asynchronous copies
+/// count towards the quorum and can be promoted.
+fn weakness(name: &str, set: &CopySet) -> Option<String> {
+    let copies_in = |site: u8| set.copies().filter(|(_, host)| host.site == site).count();
+    let has_one_site = set.copies().all(|(_, host)| host.site == set.site);
+    if has_one_site || set.copies().any(|(_, host)| copies_in(host.site) > set.minimum(host.site)) {
+        None
+    } else if set.copies().all(|(_, host)| copies_in(host.site) == 1) {
+        Some(format!(
+            "resource {name} cannot fail over, because all its copies are asynchronous; connect at least two with protocol C"
+        ))
+    } else {
+        Some(format!(
+            "resource {name} stops writing when one copy is lost, because its quorum needs all synchronous copies; add a copy, or set quorum 1"
+        ))
     }
 }

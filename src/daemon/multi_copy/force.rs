@@ -30,6 +30,9 @@ pub(in crate::daemon) async fn force(
     out: &Arc<ReplySink>,
 ) -> Result<(), RequestError> {
     let name = request.resource.as_deref().unwrap_or_default();
+    if let Err(error @ RequestError::Unknown { .. }) = node.require(name) {
+        return Err(error);
+    }
     cluster::wait_for_disks(node, name, out).await;
     let Some(running) = node.find(name).filter(|running| running.is_multi_copy()) else {
         record_rules(node, request, None).await?;

@@ -9,8 +9,10 @@ use super::probe::{self, Needs};
 use super::volume::{Outcome, Run, node_list};
 use super::wait::Waiter;
 use crate::cluster::catalog::{self, CatalogError, Edit, NewCopy, NodeOffers, OperationKind};
+use crate::cluster::effective;
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
+use crate::cluster::storage::StorageReport;
 use crate::control::Response;
 use crate::daemon::error::RequestError;
 use crate::daemon::node::Node;
@@ -182,7 +184,21 @@ pub(super) async fn evacuate(node: &Node, manager: &Arc<Manager>, old: &str, out
         let message = format!("{old} is still a host of {name}; start that volume, and run this command again");
         return Err(CatalogError::new(message).next(format!("why {name}")).into());
     }
-    Ok(vec![format!("no volume of the cluster's log has {old} as a host")])
+    let mut lines = vec![format!("no volume of the cluster's log has {old} as a host")];
+    lines.extend(file_resources_on(&state, old).map(|name| {
+        format!("WARNING: {old} is still a host of {name}, which .res files define; to move that too, run `shimai volume adopt {name}` first")
+    }));
+    Ok(lines)
+}
+
+/// The resources from `.res` files that the cluster runs, and that have `node` as a host.
+fn file_resources_on(state: &ClusterState, node: &str) -> impl Iterator<Item = String> {
+    let resources = state.configuration().into_iter().flat_map(|it| effective::granted_volumes(it).into_values());
+    resources.filter(|name| !state.catalog().volumes.contains_key(name)).filter(move |name| {
+        catalog::copy_set(state, name).is_some_and(|set| set.hosts.contains_key(node))
+            || catalog::is_in_sync(state, name, node)
+            || StorageReport::stored(&state.status, node, name).is_some_and(|report| report.condition.is_up)
+    })
 }
 
 /// Plans the removal of `old` from all its volumes on trial.

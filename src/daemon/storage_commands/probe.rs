@@ -282,7 +282,8 @@ fn port_objection(node: &Node, needs: &Needs) -> Option<CatalogError> {
     let ip = needs.ip.or_else(|| Some(state.members.get(own)?.addresses.first()?.ip()))?;
     let address = SocketAddr::new(ip, needs.port.filter(|_| node.find(name).is_none())?);
     let error = TcpListener::bind(address).err()?;
-    Some(CatalogError::new(format!("{own} cannot listen at {address} for the peers of {name}: {error}")))
+    let error = CatalogError::new(format!("{own} cannot listen at {address} for the peers of {name}: {error}"));
+    Some(error.next("help volume add-copy    (--address chooses another address or port of that node)"))
 }
 
 /// The directories with this node's cluster log, sockets and disks.

@@ -38,6 +38,7 @@ pub(super) async fn perform(node: &Arc<Node>, command: VolumeCommand, out: &Repl
         VolumeCommand::Dump { .. } => manager.consensus().latest(),
         _ => manager.writable_state().await?,
     };
+    check_is_not_in_files(&manager, &state, &command)?;
     let run =
         |name| Run { manager: Arc::clone(&manager), waiter: Waiter { node, out, name, before: Arc::clone(&state) } };
     let lines = match &command {
@@ -65,6 +66,26 @@ pub(super) async fn perform(node: &Arc<Node>, command: VolumeCommand, out: &Repl
         out.send(Response::Text(line)).await;
     }
     Ok(())
+}
+
+/// Refuses a change of a resource that the cluster runs from `.res` files, with the way to make it a volume.
+fn check_is_not_in_files(manager: &Manager, state: &ClusterState, command: &VolumeCommand) -> Result<(), CatalogError> {
+    use VolumeCommand as V;
+    match command {
+        V::Set { name, .. }
+        | V::Grow { name, .. }
+        | V::ReplaceDisk { name, .. }
+        | V::AddCopy { name, .. }
+        | V::RemoveCopy { name, .. }
+        | V::MoveSite { name, .. }
+        | V::Convert { name }
+            if !state.catalog().volumes.contains_key(name) && manager.has_grants(name).is_some() =>
+        {
+            let message = format!("{name} is defined in .res files, and this command needs a volume; adopt it first");
+            Err(CatalogError::usage(message).next(format!("volume adopt {name}")))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn dump(state: &ClusterState, name: &str) -> Result<String, CatalogError> {
@@ -95,7 +116,9 @@ impl Run<'_> {
                 check_not_nested(&mount.directory, others)?;
             }
             definition::apply_options(&mut volume, &request.options)?;
-            definition::check(name, &volume).map(|()| volume)
+            definition::check(name, &volume)?;
+            catalog::check_quorum_options(name, &volume, &[(request.copies.unwrap_or(request.nodes.len()), 0)])
+                .map(|()| volume)
         };
         let volume = checked(&Edit::new(before, Timestamp::default(), 0))?;
         let is_candidate = |node: &str| request.nodes.is_empty() || request.nodes.iter().any(|it| it == node);
@@ -170,16 +193,25 @@ impl Run<'_> {
     async fn set(&self, options: &[(String, String)]) -> Outcome {
         let name = self.waiter.name;
         let change = |edit: &mut Edit<'_>| {
+            let sites = catalog::copy_set(edit.state, name).map(catalog::site_sizes).unwrap_or_default();
             let volume = edit.volume(name)?;
             definition::apply_options(volume, options)?;
             definition::check(name, volume)?;
-            if volume.rebuild_after_seconds.is_some() {
+            if options.iter().any(|(option, _)| option.starts_with("quorum")) {
+                catalog::check_quorum_options(name, volume, &sites)?;
+            }
+            let rebuilds = volume.rebuild_after_seconds.is_some();
+            if rebuilds {
                 edit.require_copies_level();
             }
-            Ok(())
+            Ok(rebuilds && sites.len() > 1)
         };
-        self.manager.update_catalog(change).await?;
-        Ok(vec![format!("saved the options of {name}, which its nodes now apply")])
+        let cannot_rebuild = self.manager.update_catalog(change).await?;
+        let mut lines = vec![format!("saved the options of {name}, which its nodes now apply")];
+        lines.extend(
+            cannot_rebuild.then(|| format!("WARNING: rebuild-after has no effect while {name} has several sites")),
+        );
+        Ok(lines)
     }
 
     async fn grow(&self, size: u64) -> Outcome {

@@ -149,7 +149,7 @@ pub(in crate::daemon) fn check(name: &str, volume: &Volume) -> Result<(), Catalo
 pub(in crate::daemon) fn apply_options(volume: &mut Volume, options: &[(String, String)]) -> Result<(), CatalogError> {
     for (name, value) in options {
         if name == REBUILD_AFTER {
-            let seconds = (!value.is_empty()).then(|| catalog::parse_interval(value)).transpose();
+            let seconds = (!value.is_empty() && value != "off").then(|| catalog::parse_interval(value)).transpose();
             volume.rebuild_after_seconds = seconds.map_err(|why| CatalogError::usage([name, why].join(": ")))?;
             continue;
         }
@@ -176,6 +176,10 @@ fn find_option(name: &str) -> Result<&'static OptionSpec, CatalogError> {
     SECTIONS.into_iter().find_map(|section| options::find(section, name)).ok_or_else(|| {
         let known = SECTIONS.into_iter().flat_map(options::section).filter(|spec| spec.effect).map(|spec| spec.name);
         CatalogError::usage(match nearest(name, known.chain([REBUILD_AFTER])) {
+            _ if name == "copies" => {
+                "there is no volume option \"copies\"; use volume create --copies, volume add-copy or volume remove-copy".to_owned()
+            }
+            _ if name == "minimum" => "there is no volume option \"minimum\"; the option quorum sets the minimum".to_owned(),
             Some(nearest) => format!("there is no volume option {name:?}; did you mean {nearest}?"),
             None => format!("there is no volume option {name:?}"),
         })
@@ -371,6 +375,8 @@ mod tests {
     fn invalid_options_are_refused_with_the_cause() {
         for (name, value, expected) in [
             ("pingint", "7", "did you mean ping-int"),
+            ("copies", "3", "volume add-copy"),
+            ("minimum", "1", "the option quorum"),
             ("ping-int", "500", "500"),
             ("size", "1G", "volume grow"),
             ("allow-two-primaries", "yes", "only one writer"),

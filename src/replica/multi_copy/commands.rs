@@ -51,8 +51,11 @@ impl Resource {
         let name = &self.settings.name;
         let message =
             format!("this command is only for a pair: the cluster decides which copies of {name} are current");
-        let refusal =
-            Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(format!("{instead} {name}"));
+        let next = match instead {
+            "invalidate" => format!("invalidate {name}    (on the node whose copy is to be discarded)"),
+            _ => format!("{instead} {name}"),
+        };
+        let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(next);
         self.reply_to_command(id, Err(refusal));
     }
 

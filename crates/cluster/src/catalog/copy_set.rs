@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Edit, GrantChange, Volume, VolumeCopy, is_in_sync};
+use super::{CatalogError, Edit, GrantChange, Volume, VolumeCopy, is_in_sync};
 use crate::state::ClusterState;
 use shimai_model::copies::{CopyHost, CopySet};
 
@@ -72,6 +72,38 @@ pub(super) fn configured_minimum(volume: &Volume, copies: usize, diskless: usize
     let [quorum, redundancy] = QUORUM_OPTIONS;
     let by_quorum = option(quorum, copies + diskless).map(|hosts| hosts.saturating_sub(diskless));
     by_quorum.max(option(redundancy, copies)).map(|minimum| minimum.max(1))
+}
+
+/// Checks that some site can meet the volume's quorum options. `sites` has the copies and the diskless hosts of each.
+///
+/// # Errors
+/// The options need more copies than any site has.
+pub fn check_quorum_options(name: &str, volume: &Volume, sites: &[(usize, usize)]) -> Result<(), CatalogError> {
+    let excess =
+        |&(copies, diskless): &(usize, usize)| configured_minimum(volume, copies, diskless).filter(|it| *it > copies);
+    match sites.iter().map(excess).min().flatten() {
+        Some(wanted) => Err(CatalogError::usage(format!(
+            "the quorum options need {wanted} synchronous copies for a write, and {name} has fewer; choose a lower number"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The numbers of copies and diskless hosts in each site.
+#[must_use]
+pub fn site_sizes(set: &CopySet) -> Vec<(usize, usize)> {
+    let mut sites: BTreeMap<u8, (usize, usize)> = BTreeMap::new();
+    for host in set.hosts.values() {
+        let (copies, diskless) = sites.entry(host.site).or_default();
+        *if host.is_diskless { diskless } else { copies } += 1;
+    }
+    sites.into_values().collect()
+}
+
+/// The site of a multi-copy volume's Primary, or else the one that should serve. They differ during `move-site`.
+#[must_use]
+pub fn serving_site(state: &ClusterState, volume: &str) -> Option<u8> {
+    Some(state.grants.copies(volume)?.serving_site(state.grants.record(volume)?))
 }
 
 /// The minimum of a site with so many copies and diskless hosts. By default, it survives the loss of one copy.
@@ -158,5 +190,13 @@ mod tests {
         ] {
             assert_eq!(minimum(options, copies, diskless), expected, "{options:?} with {copies} and {diskless}");
         }
+    }
+
+    #[test]
+    fn quorum_option_must_fit_at_least_one_site() {
+        let volume = Volume { options: [(QUORUM_OPTIONS[0].into(), "3".into())].into(), ..Volume::default() };
+        let is_accepted = |sites: &[(usize, usize)]| check_quorum_options("data", &volume, sites).is_ok();
+        assert!(is_accepted(&[(3, 0), (1, 0)]) && is_accepted(&[(2, 1)]) && is_accepted(&[]));
+        assert!(!is_accepted(&[(2, 0), (1, 0)]));
     }
 }

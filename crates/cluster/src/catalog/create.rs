@@ -331,6 +331,9 @@ fn copy_count(request: &NewVolume) -> Result<usize, CatalogError> {
     }
     match copies {
         _ if named == 0 || named == copies && different == copies => Ok(copies),
+        COPIES_MIN if request.copies.is_none() && named > COPIES_MIN => {
+            Err(CatalogError::usage("--nodes names a node twice; each copy needs a node of its own"))
+        }
         COPIES_MIN => Err(CatalogError::usage("a volume has two copies, so --nodes needs two different nodes")),
         _ => Err(CatalogError::usage(format!("--nodes needs {copies} different nodes, one for each copy"))),
     }

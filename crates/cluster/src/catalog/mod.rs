@@ -24,6 +24,7 @@ mod create;
 mod edit;
 mod error;
 mod interval;
+mod moves;
 pub(crate) mod placement;
 mod pools;
 mod resources;
@@ -46,11 +47,15 @@ pub use change_copies::{
 pub use command::{
     NewCopy, NewVolume, PoolCommand, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
 };
-pub use copy_set::{QUORUM_OPTIONS, copy_set, is_asynchronous, is_filled, is_leaving, is_multi_copy_option};
+pub use copy_set::{
+    QUORUM_OPTIONS, check_quorum_options, copy_set, is_asynchronous, is_filled, is_leaving, is_multi_copy_option,
+    serving_site, site_sizes,
+};
 pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, plan_create};
 pub use edit::Edit;
 pub use error::{CatalogError, check_name};
 pub use interval::{format_interval, parse_interval};
+pub use moves::move_objection;
 pub use placement::check_site_is_allowed;
 pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
 pub use resources::{address_service, check_volumes_are_kept, mount_service, volume_service};
