@@ -17,6 +17,7 @@ mod copies;
 mod copy_commands;
 mod copy_database;
 mod copy_lab;
+mod copy_mistakes;
 #[path = "../crash_rig/mod.rs"]
 #[allow(dead_code, reason = "the kernel torture test uses the rest")]
 mod crash_rig;

@@ -105,8 +105,12 @@ fn assert_volumes_need_upgrade(site: &Site) {
     let old = site.programs.iter().filter(|(_, programs)| **programs != current_programs());
     let old: Vec<&str> = old.map(|(member, _)| *member).collect();
     if !old.is_empty() {
-        let error = site.try_run("bravo", "volume create new --size 2M", "").unwrap_err();
-        assert!(error.contains(&format!("a newer shimai on {};", old.join(", "))), "{error}");
+        for line in
+            ["volume create new --size 2M", "volume create new --size 2M --copies 3", "volume add-copy data charlie"]
+        {
+            let error = site.try_run("bravo", line, "").unwrap_err();
+            assert!(error.contains(&format!("a newer shimai on {};", old.join(", "))), "{line}: {error}");
+        }
     }
 }
 

@@ -159,35 +159,11 @@ impl Manager {
         if state.required_level() >= needed {
             return Ok(());
         }
-        let (mut outdated, mut silent, deadline) = (Vec::new(), Vec::new(), Instant::now() + LEVEL_TIMEOUT);
+        let (mut replies, deadline) = (Vec::new(), Instant::now() + LEVEL_TIMEOUT);
         for member in state.members.keys().map(String::as_str).filter(|member| *member != self.consensus.node()) {
-            match self.ask_catalog_level(member, deadline).await {
-                Ok(reply) if serde_json::from_slice::<u32>(&reply).is_ok_and(|level| level >= needed) => {}
-                Ok(_) | Err(CallError::Failed { .. }) => outdated.push(member),
-                Err(_) => silent.push(member),
-            }
+            replies.push((member, self.ask_catalog_level(member, deadline).await));
         }
-        let message = match (outdated.join(", "), silent.join(", ")) {
-            (nodes, _) if !nodes.is_empty() && needed >= COPIES_LEVEL => {
-                format!("volumes with more than two copies need a newer shimai on {nodes}; upgrade there first")
-            }
-            (nodes, _) if !nodes.is_empty() => {
-                format!("pools and volumes need a newer shimai on {nodes}; upgrade there first")
-            }
-            (_, nodes) if !nodes.is_empty() && needed >= COPIES_LEVEL => {
-                format!(
-                    "the first volume with more than two copies needs the version of every member, but there is no reply from {nodes}; \
-                     start shimaid there"
-                )
-            }
-            (_, nodes) if !nodes.is_empty() => {
-                format!(
-                    "the first pool or volume needs the version of every member, but there is no reply from {nodes}; start shimaid there"
-                )
-            }
-            _ => return Ok(()),
-        };
-        Err(CatalogError::new(message).next("cluster status"))
+        check_levels(needed, replies)
     }
 
     /// Asks a member for its level. One that has just joined has no connection yet, so the call is repeated until `deadline`.
@@ -223,6 +199,60 @@ impl Manager {
     }
 }
 
+/// Refuses a change that needs the level `needed`, unless each member has replied with at least that level.
+fn check_levels(needed: u32, replies: Vec<(&str, Result<Vec<u8>, CallError>)>) -> Result<(), CatalogError> {
+    let (mut outdated, mut silent) = (Vec::new(), Vec::new());
+    for (member, reply) in replies {
+        match reply {
+            Ok(reply) if serde_json::from_slice::<u32>(&reply).is_ok_and(|level| level >= needed) => {}
+            Ok(_) | Err(CallError::Failed { .. }) => outdated.push(member),
+            Err(_) => silent.push(member),
+        }
+    }
+    let message = match (outdated.join(", "), silent.join(", ")) {
+        (nodes, _) if !nodes.is_empty() && needed >= COPIES_LEVEL => {
+            format!("volumes with more than two copies need a newer shimai on {nodes}; upgrade there first")
+        }
+        (nodes, _) if !nodes.is_empty() => {
+            format!("pools and volumes need a newer shimai on {nodes}; upgrade there first")
+        }
+        (_, nodes) if !nodes.is_empty() && needed >= COPIES_LEVEL => {
+            format!(
+                "the first volume with more than two copies needs the version of every member, but there is no reply from {nodes}; \
+                     start shimaid there"
+            )
+        }
+        (_, nodes) if !nodes.is_empty() => {
+            format!(
+                "the first pool or volume needs the version of every member, but there is no reply from {nodes}; start shimaid there"
+            )
+        }
+        _ => return Ok(()),
+    };
+    Err(CatalogError::new(message).next("cluster status"))
+}
+
 fn no_quorum() -> CatalogError {
     CatalogError::new("this partition has no quorum, so it cannot make changes").next("quorum status")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_of_an_older_version_is_named_when_a_change_needs_a_newer_one() {
+        let check = |needed, reply| {
+            let replies = vec![("new", Ok(COPIES_LEVEL.to_string().into_bytes())), ("old", reply)];
+            check_levels(needed, replies).map_err(|error| error.message)
+        };
+        let (node, why) = (|| "old".to_owned(), String::new);
+        let upgrade =
+            Err("volumes with more than two copies need a newer shimai on old; upgrade there first".to_owned());
+        assert_eq!(check(1, Ok(b"1".to_vec())), Ok(()));
+        assert_eq!(check(COPIES_LEVEL, Ok(b"1".to_vec())), upgrade);
+        assert_eq!(check(COPIES_LEVEL, Err(CallError::Failed { node: node(), why: why() })), upgrade);
+        let silent = check(COPIES_LEVEL, Err(CallError::Unreachable { node: node(), why: why() })).unwrap_err();
+        assert!(silent.ends_with("no reply from old; start shimaid there"), "{silent}");
+    }
 }

@@ -101,6 +101,11 @@ impl Cluster {
 fn only_a_volume_with_more_than_two_copies_needs_the_new_level() {
     let pair = Cluster::with_copies(2);
     assert_eq!((copy_set(&pair.state, "data"), pair.state.required_level()), (None, 1));
+    for request in [on("c"), instead_of("b", "c")] {
+        let mut changed = pair.clone();
+        changed.plan_add(&request).unwrap();
+        assert_eq!(changed.state.required_level(), COPIES_LEVEL);
+    }
     let mut three = Cluster::of(&ALL_NODES);
     three.plan(&NewVolume { copies: Some(3), ..request("data") }, Origin::Blank { size: MIB }).unwrap();
     assert_eq!(three.state.required_level(), COPIES_LEVEL, "an older member would build a pair");
