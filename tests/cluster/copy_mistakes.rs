@@ -28,6 +28,7 @@ fn new_resource_asks_for_a_force_and_then_reports_each_link() {
     }
     lab.assert_refused(0, "disconnect data:bravo", "cannot act on bravo alone");
     lab.assert_refused(1, "invalidate-remote --yes data", "on the node whose copy is to be discarded");
+    lab.assert_refused(2, &format!("backup data {}", lab.scratch().display()), "run the backup on a node that");
     lab.assert_refused(0, "volume remove-copy data charlie", "next: shimai volume adopt data");
     assert!(lab.run(0, "node evacuate charlie").contains("WARNING: charlie is still a host of data"));
 }

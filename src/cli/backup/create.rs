@@ -37,6 +37,11 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
         Some(why) => remark!("{}: {why}", status.name),
         None => {}
     }
+    let (name, is_current) = (&status.name, status.volumes.iter().all(|volume| volume.disk == DiskState::UpToDate));
+    ensure!(
+        is_current || !status.shows_multi_copy_rules(),
+        "this node has no UpToDate copy of {name}; run the backup on a node that `shimai status` lists as up to date"
+    );
     let backup_dir = BackupDirectory(options.folder.join(&status.name));
     let _lock = lock(&backup_dir).with_context(|| backup_dir.0.display().to_string())?;
     let (number, resource) = (backup_dir.last_number()? + 1, || status.name.clone());
