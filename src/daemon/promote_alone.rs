@@ -90,7 +90,9 @@ pub(super) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -
     if !running.is_multi_copy() {
         running.command(Command::Disconnect { force: true }).await?;
     }
-    if running.status().await?.volumes.iter().any(|volume| volume.disk == DiskState::Inconsistent) {
+    let is_inconsistent = running.status().await?.volumes.iter().any(|volume| volume.disk == DiskState::Inconsistent);
+    // Scripts rely on the command's success with a pair, which therefore gets only a warning.
+    if is_inconsistent && running.is_multi_copy() {
         let message = format!(
             "{resource} was not promoted: its disk here is Inconsistent, so it is blank or a mixture of old and new blocks. The manager has stopped on this node; serve that data by force, or run `shimai cluster resume`"
         );
@@ -98,7 +100,10 @@ pub(super) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -
         return Err(RequestError::Cluster { message, is_usage: false, next });
     }
     running.command(Command::Primary { force: true }).await?;
-    Ok(warning(node).unwrap_or_default())
+    let mixture = is_inconsistent.then(|| {
+        format!("WARNING: the disk of {resource} was Inconsistent, so it is blank or a mixture of old and new blocks; check the data before you use it")
+    });
+    Ok(warning(node).into_iter().chain(mixture).collect::<Vec<_>>().join("\n"))
 }
 
 fn check_allowed(manager: &Manager, resource: &str, lost: &[String]) -> Result<(), RequestError> {

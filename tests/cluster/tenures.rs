@@ -59,6 +59,18 @@ fn promote_alone_bypasses_the_log_and_status_warns() {
     lab.check_copies();
 }
 
+#[test]
+fn promote_alone_warns_if_the_disk_is_inconsistent() {
+    let mut lab = Lab::new();
+    lab.run(1, "pause-sync data");
+    lab.run(1, "invalidate data");
+    lab.wait_for_output(1, "dstate data", "Inconsistent/");
+    [ARBITER, 0].into_iter().for_each(|side| lab.kill(side));
+    lab.wait_for_output(1, "quorum status", "1 of 3");
+    lab.wait_for_output(1, "cluster promote data --alone alpha charlie", "WARNING: the disk of data was Inconsistent");
+    assert!(lab.run(1, "role data").starts_with("Primary"));
+}
+
 /// Bravo is not a cluster member, so like kernel DRBD it does not offer grants on the replication link.
 #[test]
 fn manager_does_not_promote_with_a_peer_without_grants() {
