@@ -87,6 +87,7 @@ fn force_below_the_minimum_is_refused_on_the_primary_and_works_after_a_demotion(
     lab.assert_refused(0, "primary --force --yes data", "next: shimai resource meta data target-role=Unpromoted");
     lab.run(0, "resource meta data target-role=Unpromoted");
     lab.wait_for_output(0, "status", "Unpromoted: [ alpha bravo charlie ]");
+    lab.wait_for_output(0, "status", "granted to nobody");
     lab.run(0, "primary --force --yes data");
     lab.run(0, "resource meta data target-role=Started");
     writer.wait_for(50, WAIT_TIMEOUT);

@@ -231,6 +231,7 @@ fn asynchronous_copy_lags_keeps_an_image_during_its_resync_and_takes_over() {
     assert!(lab.ok(0, "snapshot create data near").contains("its copy is asynchronous"));
     lab.ok(0, "constraint location rule data-clone score=-INFINITY role=Promoted id=home #uname eq charlie");
     lab.assert_refused(0, "volume move-site data charlie", "next: shimai constraint remove home");
+    lab.wait_for_output(2, "config save", "home");
     lab.assert_refused(2, "primary --force --yes data", "next: shimai constraint remove home");
     lab.ok(0, "constraint remove home");
     lab.ok(0, "constraint location add likes-alpha data-clone alpha INFINITY role=Promoted");
