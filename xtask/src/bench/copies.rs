@@ -16,11 +16,12 @@ use anyhow::{Result, ensure};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use super::affinity::{self, THIS_THREAD};
-use super::cluster::{Cluster, HOSTS};
+use super::cluster::{Cluster, HOSTS, open};
 use super::delay_proxy::{self, Link};
 use super::load::{CPU, LATENCY, Load, RATE, Sample};
+use super::monitoring::{MEAN, MEDIAN, writes};
 use super::servers::{IMAGE_BYTES, Store, make_image};
-use super::{COLUMNS, Goal, Measure, heading, rounds, row};
+use super::{COLUMNS, Goal, Measure, heading, many_rounds, rounds, row};
 
 const RESOURCES: [&str; 3] = ["two", "three", "remote"];
 /// The node that has the asynchronous copy.
@@ -32,18 +33,19 @@ const OPTIONS: &str =
     "meta-disk internal; disk { al-extents 67; c-max-rate 4G; c-fill-target 4M; } net { connect-int 1; timeout 9; }";
 const HOT: Load = Load { range_bytes: 128 << 20, ..Load::WRITE };
 const COLD: Load = Load::WRITE;
-const SINGLE: Load = Load { depth: 1, ..HOT };
+/// The latency of a shared machine drifts by more than the goal within a second, so it is compared in short turns.
+const TURNS_PER_ROUND: usize = 5;
 
 pub(crate) fn copies() -> Result<()> {
     let (link, remote_disk) = (Arc::new(Link::default()), Store::Memory.temporary_directory()?);
     let cluster = start_cluster(&link, remote_disk.path())?;
     heading(COLUMNS);
-    for (load, speed) in [(HOT, RATE), (SINGLE, LATENCY)] {
-        compare(&cluster, "three copies", "three", load, &[(CPU, Goal::AtMost(1.6)), (speed, Goal::ReportOnly)])?;
+    for (load, speed) in [(HOT, RATE), (Load { depth: 1, ..HOT }, LATENCY)] {
+        compare(&cluster, "three copies", load, &[(CPU, Goal::AtMost(1.6)), (speed, Goal::ReportOnly)])?;
     }
     for load in [COLD, Load { depth: 1, ..COLD }] {
         let measures = [(CPU, Goal::ReportOnly), (RATE, Goal::ReportOnly)];
-        compare(&cluster, "three copies, 40 % cold extents", "three", load, &measures)?;
+        compare(&cluster, "three copies, 40 % cold extents", load, &measures)?;
     }
     let all = sched_getaffinity(THIS_THREAD)?;
     let result = compare_asynchronous_copy(&cluster, &link, all);
@@ -53,8 +55,19 @@ pub(crate) fn copies() -> Result<()> {
 }
 
 fn compare_asynchronous_copy(cluster: &Cluster, link: &Link, cpus: CpuSet) -> Result<()> {
-    let latency = |case: &str, goal| {
-        compare(cluster, &format!("asynchronous copy, {case}"), "remote", SINGLE, &[(LATENCY, goal)])
+    let mut volumes = [open(&cluster.path("alpha/remote.nbd")?)?, open(&cluster.path("alpha/two.nbd")?)?];
+    let mut latency = |case: &str, goal| {
+        // The first half of a turn is not counted. It outlasts the round trip, so acknowledgements arrive throughout the
+        // second half, and none from the other side's turn.
+        let [ours, two] = many_rounds(TURNS_PER_ROUND, |side| {
+            writes(&mut volumes[side])?;
+            writes(&mut volumes[side])
+        })?;
+        let job = format!("asynchronous copy, {case}: write 4 KiB, depth 1");
+        for (measure, goal) in [(MEDIAN, goal), (MEAN, Goal::ReportOnly)] {
+            println!("{}", row(&job, measure, &ours, ("two copies", &two), goal));
+        }
+        anyhow::Ok(())
     };
     let connections = link.connections.load(Relaxed);
     latency("50 ms away, on the same CPUs", Goal::ReportOnly)?;
@@ -69,22 +82,16 @@ fn compare_asynchronous_copy(cluster: &Cluster, link: &Link, cpus: CpuSet) -> Re
     latency("50 ms away", Goal::AtMost(1.1))?;
     ensure!(
         link.connections.load(Relaxed) == connections,
-        "the asynchronous copy lost its connection, so the last two rows do not measure a mirrored write"
+        "the asynchronous copy lost its connection, so the rows above do not measure a mirrored write"
     );
     link.is_cut.store(true, Relaxed);
     latency("cut off", Goal::AtMost(1.1))
 }
 
-/// Runs a load on `resource` and on the pair in turns, after one turn each to warm up, and prints a row for each measure.
-fn compare(
-    cluster: &Cluster,
-    job: &str,
-    resource: &str,
-    load: Load,
-    measures: &[(Measure<Sample>, Goal)],
-) -> Result<()> {
+/// Runs a load on three copies and on the pair in turns, after one turn each to warm up, and prints a row for each measure.
+fn compare(cluster: &Cluster, job: &str, load: Load, measures: &[(Measure<Sample>, Goal)]) -> Result<()> {
     let run = |side: usize| {
-        let socket = cluster.path(&format!("alpha/{}.nbd", [resource, "two"][side]))?;
+        let socket = cluster.path(&format!("alpha/{}.nbd", ["three", "two"][side]))?;
         load.run_at(&format!("nbd+unix:///?socket={}", socket.display()), || cluster.cpu_seconds())
     };
     (0..2).try_for_each(|side| run(side).map(drop))?;

@@ -51,9 +51,9 @@ impl CpuSets {
 }
 
 /// The write latencies of one turn in microseconds, in ascending order.
-type Latencies = Vec<f64>;
-const MEDIAN: Measure<Latencies> = ("p50 µs", |it| it[it.len() / 2]);
-const MEAN: Measure<Latencies> = ("mean µs", |it| it.iter().sum::<f64>() / it.len() as f64);
+pub(super) type Latencies = Vec<f64>;
+pub(super) const MEDIAN: Measure<Latencies> = ("p50 µs", |it| it[it.len() / 2]);
+pub(super) const MEAN: Measure<Latencies> = ("mean µs", |it| it.iter().sum::<f64>() / it.len() as f64);
 const TAIL: Measure<Latencies> = ("p99 µs", |it| it[it.len() * 99 / 100]);
 
 pub(crate) fn monitoring() -> Result<()> {
@@ -127,7 +127,7 @@ fn open(server: &Server) -> Result<UnixStream> {
 }
 
 /// Writes one block at a time for one `SAMPLE_DURATION`, and returns the latencies.
-fn writes(volume: &mut UnixStream) -> Result<Latencies> {
+pub(super) fn writes(volume: &mut UnixStream) -> Result<Latencies> {
     let (started_at, mut latencies, mut reply) = (Instant::now(), Vec::new(), [0; 16]);
     while started_at.elapsed() < SAMPLE_DURATION {
         let offset = (latencies.len() as u64 % BLOCKS * u64::from(BLOCK_BYTES)).to_be_bytes();
