@@ -195,6 +195,7 @@ fn run_table(mut members: [Member; 2], dir: &Path) {
     members[0].run_admin("connect", &all_of(&cells));
     wait_until_decided(&mut members, &cells);
     check_survivors(&members, &cells, |cell, found| found == cell.expected(&members));
+    check_handlers(&members, &cells);
 }
 
 fn all_of(cells: &[Cell]) -> Vec<usize> {
@@ -257,7 +258,6 @@ fn wait(members: &mut [Member; 2], cells: &[Cell], what: &str, holds: impl Fn(&[
 fn check_survivors(members: &[Member; 2], cells: &[Cell], is_right: impl Fn(&Cell, &str) -> bool) {
     let offsets = [0, PEER_OFFSET].map(|offset| [members[0].stored(offset), members[1].stored(offset)]);
     let names = members.each_ref().map(|member| member.name);
-    let calls = members.each_ref().map(Member::handlers_called);
     let mut wrong = Vec::new();
     for (number, cell) in cells.iter().enumerate() {
         // True if the disk of `node` has the blocks of `survivor`, and none of the other node's.
@@ -280,6 +280,15 @@ fn check_survivors(members: &[Member; 2], cells: &[Cell], is_right: impl Fn(&Cel
         if !is_right(cell, found) {
             wrong.push(format!("r{number}, {cell}: {found} survives instead of {}", cell.expected(members)));
         }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// Checks that each kernel that loses as Primary has called its handler. It does so only in a handshake that it completes.
+fn check_handlers(members: &[Member; 2], cells: &[Cell]) {
+    let calls = members.each_ref().map(Member::handlers_called);
+    let mut wrong = Vec::new();
+    for (number, cell) in cells.iter().enumerate() {
         if let Some((loser, handler)) = cell.handler()
             && members[loser].is_kernel()
             && !calls[loser].contains(&format!("{handler} minor-{number} "))
