@@ -59,7 +59,7 @@ const KERNEL_RACE: [&str; 2] = ["expected: WFSyncUUID|WFBitMapT|Behind", "(n_oos
 
 /// Congests the link repeatedly, including during the resync that follows.
 pub(crate) fn repeated_pull_ahead(lab: &mut Lab, actor: Side) {
-    let pair = serving(lab, actor, "on-congestion pull-ahead", SHORT_SILENCE);
+    let pair = serving(lab, actor, "on-congestion pull-ahead", LONG_SILENCE);
     for round in 0..4 {
         pair.cut();
         (0..16)
