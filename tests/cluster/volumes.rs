@@ -109,6 +109,8 @@ fn replaced_node_refills_its_copy() {
     fs::remove_dir_all(lab.node(lost).dir.join("state")).unwrap();
     lab.start(lost, None);
     lab.join(lost, &lab.ok(2, &format!("cluster token {}", NAMES[lost])));
+    // The cluster survives the loss of another member only when the new one has its vote.
+    (0..3).for_each(|side| lab.wait_for_output(side, "quorum status", "3 of 3"));
     until("the node has a disk", WAIT_TIMEOUT, || lab.pool_files(lost).pop().ok_or("it has none"));
     lab.wait_until_idle();
     lab.assert_copies_equal("data");
