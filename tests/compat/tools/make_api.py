@@ -1,4 +1,6 @@
-"""make_api.py RUSTDOC_JSON DIRECTORY: writes Rust code that uses every public item of the release.
+"""make_api.py RUSTDOC_DIRECTORY DIRECTORY [EARLIER...]: writes Rust code that uses every public item of a release.
+
+The directories EARLIER have that code for the earlier releases. What they check already is left out.
 
 The code is only type-checked, never run. It stops compiling when an item is removed, renamed or retyped, when an enum
 gains a variant, when a struct with only public fields gains a field, or when a trait gains a required method.
@@ -9,7 +11,7 @@ import pathlib
 import re
 import sys
 
-from rustdoc_json import Crate, is_public, kind_of
+from rustdoc_json import Crate, is_non_exhaustive, is_public, kind_of
 
 # With its imports, a file of this many lines stays below the limit of tests/tidy.
 BODY_LINES_MAX = 600
@@ -211,15 +213,18 @@ def pattern(name, shape, fields):
     return (f"{name}({', '.join(variables)})" if shape == "tuple" else name), variables
 
 
-def arm(crate, writer, name, kind):
-    shape, fields = crate.fields(kind)
+def arm(crate, writer, name, item):
+    shape, fields = crate.fields(kind_of(item["inner"])[1]["kind"])
     text, variables = pattern(name, shape, fields)
+    if is_non_exhaustive(item):
+        bound = variables if shape == "named" else [f"{index}: {it}" for index, it in enumerate(variables)]
+        text = f"{name} {{ {', '.join([*bound, '..'])} }}"
     types = tuple_of([field_type(writer, field) for field in fields])
     return f"{text} => {{ let _: {types} = {tuple_of(variables)}; }}" if fields else f"{text} => {{}}"
 
 
 def data_type(crate, item):
-    """Matches a struct or an enum exhaustively, and states the type of each public field."""
+    """Matches a struct or an enum, exhaustively if callers can, and states the type of each public field."""
     kind, inner = kind_of(item["inner"])
     own = {"generic": applied(Writer(crate), item)}
     writer = Writer(crate, own)
@@ -227,11 +232,12 @@ def data_type(crate, item):
     head = f"fn {item['name']}_shape{parameters}(it: {writer.type(own)}){where}"
     if kind == "enum":
         variants = [crate.items[number] for number in inner["variants"]]
-        arms = [arm(crate, writer, f"{name}::{it['name']}", it["inner"]["variant"]["kind"]) for it in variants]
-        return [f"{head} {{ match it {{", *(f"    {it}" for it in arms), "} }"]
+        arms = [arm(crate, writer, f"{name}::{it['name']}", it) for it in variants]
+        arms += ["_ => {}"] if is_non_exhaustive(item) else []
+        return ["\n".join([f"{head} {{ match it {{", *(f"    {it}" for it in arms), "} }"])]
     fields = crate.fields(inner["kind"])[1]
     if all(map(is_public, fields)):
-        return [f"{head} {{ match it {{ {arm(crate, writer, name, inner['kind'])} }} }}"]
+        return [f"{head} {{ match it {{ {arm(crate, writer, name, item)} }} }}"]
     reads = [f"let _: *const {field_type(writer, it)} = &raw const it.{it['name']};" for it in fields if is_public(it)]
     return [f"{head} {{ {' '.join(reads)} }}"] if reads else []
 
@@ -304,14 +310,13 @@ def trait(crate, item):
             result = f" -> {writer.type(signature['output'])}" if signature["output"] else ""
             lines.append(f"    fn {method['name']}{parameters}({inputs}){result}{clause} {{ unreachable!() }}")
         lines.append("}")
-    return lines
+    return ["\n".join(lines)]
 
 
 def checks(crate, number):
-    """The lines that guard one item."""
-    lines = [f"use {'::'.join(path)} as _;" for path in crate.public_paths[number]]
+    """The functions and impl blocks that guard one item. They name it by its first path."""
     if number not in crate.items:
-        return lines
+        return []
     item, writer = crate.items[number], Writer(crate)
     kind, inner = kind_of(item["inner"])
     match kind:
@@ -332,8 +337,51 @@ def checks(crate, number):
             body = []
         case _:
             raise ValueError(f"cannot guard {item['name']}, which is a {kind}")
-    # The body names the item by its first path.
-    return lines[1:] + body if body else lines
+    return body
+
+
+class Earlier:
+    """The paths and the checks in the generated code of earlier releases."""
+
+    def __init__(self, crate: Crate, directories: list[pathlib.Path]) -> None:
+        self.first_paths = {"::".join(it): "::".join(paths[0]) for paths in crate.public_paths.values() for it in paths}
+        self.paths: set[str] = set()
+        self.text = ""
+        for file in (file for directory in directories for file in directory.glob("*.rs")):
+            text = re.sub(r"\bshimai(?:::\w+)+", self._note_path, self._without_imports(file.read_text("utf-8")))
+            self.text += self._comparable(text)
+
+    @staticmethod
+    def _without_imports(text: str) -> str:
+        imports, paths = {}, []
+        for module, names in re.findall(r"(?m)^use (.*)::\{(.*)\};$", text):
+            imports |= {name: f"{module}::{name}" for name in names.split(", ")}
+            paths += [f"{module}::{name}" for name in names.split(", ")]
+        # `<Error = ` names an associated type, and no import.
+        word = r"(?<![:\w])(?!(?<=<)\w+ = )\w+"
+        return re.sub(word, lambda name: imports.get(name[0], name[0]), text) + "\n".join(paths)
+
+    def _note_path(self, match: re.Match[str]) -> str:
+        """Notes a path as guarded, and returns the path that this release's checks have for the same item."""
+        parts = match[0].split("::")
+        known = [path for end in range(len(parts)) if (path := "::".join(parts[: end + 1])) in self.first_paths]
+        self.paths.update(known)
+        return self.first_paths[known[-1]] + match[0].removeprefix(known[-1]) if known else match[0]
+
+    @staticmethod
+    def _comparable(text: str) -> str:
+        return "\n" + re.sub(r"(?m)^((?:const |async )?fn )\w+", r"\1", re.sub("[«»]", "", text)) + "\n"
+
+    def has(self, check: str) -> bool:
+        return self._comparable(check) in self.text
+
+
+def path_checks(paths: list[list[str]]) -> list[str]:
+    """Imports each path without a name, with one line for each module."""
+    by_module = collections.defaultdict(list)
+    for *module, name in sorted(paths):
+        by_module["::".join(module)].append(f"{name} as _")
+    return [f"use {module}::{{{', '.join(names)}}};" for module, names in by_module.items()]
 
 
 def file_text(module, lines):
@@ -361,33 +409,38 @@ def file_text(module, lines):
     return f"{head}{uses}\n{text}\n"
 
 
-def main(file, directory):
-    crate, parts = Crate(file), collections.defaultdict(lambda: [[]])
+def main(documents: pathlib.Path, directory: pathlib.Path, *earlier_directories: pathlib.Path) -> None:
+    crate, parts, new_paths = Crate(documents), collections.defaultdict(lambda: [[]]), collections.defaultdict(list)
+    earlier = Earlier(crate, list(earlier_directories))
     for number, paths in sorted(crate.public_paths.items(), key=lambda entry: entry[1]):
-        lines, files = checks(crate, number), parts[paths[0][1]]
+        lines = [line for check in checks(crate, number) if not earlier.has(check) for line in check.split("\n")]
+        new_paths[paths[0][1]] += [path for path in paths[1 if lines else 0 :] if "::".join(path) not in earlier.paths]
+        files = parts[paths[0][1]]
         if len(files[-1]) + len(lines) > BODY_LINES_MAX:
             files.append([])
         files[-1] += lines
+    directory.mkdir()
     names = []
     for module, files in parts.items():
-        for index, lines in enumerate(files, 1):
+        files[-1] += path_checks(new_paths[module])
+        for index, lines in enumerate(filter(None, files), 1):
             names.append(module if len(files) == 1 else f"{module}_{index}")
             (directory / f"{names[-1]}.rs").write_text(file_text(module, lines), encoding="utf-8")
     (directory / "mod.rs").write_text(MODULE_HEAD + "".join(f"mod {name};\n" for name in names), encoding="utf-8")
 
 
 MODULE_HEAD = """\
-//! Uses every public item of the release. Generated by `tools/make_api.py`; do not edit.
+//! Uses the public items that this release added. Generated by `tools/make_api.py`; do not edit.
 //!
 //! A compile error here means that a change breaks callers of the release. Keep the old path or signature, and add the
 //! new capability as a new type or method. A released enum cannot gain a variant, and a released struct with only
-//! public fields cannot gain a field.
+//! public fields cannot gain a field, unless it is `#[non_exhaustive]`.
 
 #![allow(unused, deprecated, non_snake_case, clippy::all, reason = "generated code that is only type-checked")]
 
 """
 
 if __name__ == "__main__":
-    if len(sys.argv) != 3:
+    if len(sys.argv) < 3:
         sys.exit(__doc__)
-    main(sys.argv[1], pathlib.Path(sys.argv[2]))
+    main(*map(pathlib.Path, sys.argv[1:]))

@@ -1,4 +1,4 @@
-"""make_messages.py RUSTDOC_JSON RELEASE_SRC DIRECTORY: writes sample messages of the release, one JSON value a line.
+"""make_messages.py VERSION RUSTDOC_DIRECTORY RELEASE_SRC DIRECTORY: writes sample messages, one JSON value a line.
 
 The samples of a type contain every field and every enum variant that can occur in it. They are derived from the
 release's type definitions and serde attributes. To validate them, run the compat tests in a checkout of the release.
@@ -13,7 +13,7 @@ import sys
 from rustdoc_json import Crate, kind_of
 
 # File name, and the type as (a part of the module path, name).
-MESSAGES = {
+MESSAGES_0_1 = {
     "control/request": ("control::message", "Request"),
     "control/response": ("control::message", "Response"),
     "control/agent-request": ("agent::tools", "Request"),
@@ -44,6 +44,20 @@ MESSAGES = {
     "members/rollout-question": ("daemon::rollout", "Question"),
     "members/rollout-prepared": ("daemon::rollout", "Prepared"),
     "members/log-change": ("store::journal", "Change"),
+}
+MESSAGES_0_2 = {
+    "control/storage-command": ("catalog::command", "StorageCommand"),
+    "control/agent-query": ("tools::invocation", "Query"),
+    "control/device-request": ("agents::front_end", "DeviceRequest"),
+    "control/device-reply": ("agents::front_end", "DeviceReply"),
+    "members/grants": ("grants::record", "GrantLedger"),
+    "members/grant-change": ("catalog::transaction", "GrantChange"),
+    "members/copy-entry": ("grants::copies", "CopyEntry"),
+    "members/copy-status": ("control::copies", "CopyStatus"),
+    "members/catalog-error": ("catalog::error", "CatalogError"),
+    "members/pool-usage": ("catalog::types", "PoolUsage"),
+    "members/storage-report": ("cluster::storage", "StorageReport"),
+    "members/volume-definition": ("cluster::volume_definitions", "VolumeDefinition"),
 }
 
 # openraft's types are not in the release's description.
@@ -167,6 +181,12 @@ class Sampler:
             samples = self.covered[item["id"]] = []
             for variant in (self.crate.items[number] for number in inner["variants"]):
                 name, shape = renamed(variant, rule), variant["inner"]["variant"]["kind"]
+                if serde_attribute(variant, "other") is not None:
+                    continue
+                if tag := serde_attribute(item, "tag"):
+                    contents = [{}] if shape == "plain" else self.of_fields(shape, None, name)
+                    samples += [{tag: name, **it} for it in contents]
+                    continue
                 samples += [name] if shape == "plain" else [{name: it} for it in self.of_fields(shape, None, name)]
         if samples:
             self.covered[item["id"]] = samples
@@ -181,6 +201,9 @@ class Sampler:
         kind, fields = self.crate.fields(shape)
         fields = [field for field in fields if serde_attribute(field, "skip") is None]
         columns = [self.of_type(it["inner"]["struct_field"], it["name"] if kind == "named" else hint) for it in fields]
+        for field, column in zip(fields, columns, strict=True):
+            if serde_attribute(field, "with") == "tombstone_list":
+                column[:] = [list(by_id.values()) for by_id in column]
         if kind != "named":
             return columns[0] if len(columns) == 1 else side_by_side(columns)
         return [
@@ -203,16 +226,17 @@ def find(crate, module, name):
     return crate.items[number]
 
 
-def main(file, source, directory):
-    crate = Crate(file)
-    derived = {name: Sampler(crate, source).of_item(find(crate, *place)) for name, place in MESSAGES.items()}
-    for name, samples in {**derived, **RAFT_MESSAGES}.items():
+def main(version: str, documents: pathlib.Path, source: pathlib.Path, directory: pathlib.Path) -> None:
+    crate = Crate(documents)
+    types, fixed = {"0.1.0": (MESSAGES_0_1, RAFT_MESSAGES), "0.2.0": (MESSAGES_0_2, {})}[version]
+    derived = {name: Sampler(crate, source).of_item(find(crate, *place)) for name, place in types.items()}
+    for name, samples in {**derived, **fixed}.items():
         path = directory / f"{name}.jsonl"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text("".join(json.dumps(it, separators=(",", ":")) + "\n" for it in samples), encoding="utf-8")
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 4:
+    if len(sys.argv) != 5:
         sys.exit(__doc__)
-    main(sys.argv[1], pathlib.Path(sys.argv[2]), pathlib.Path(sys.argv[3]))
+    main(sys.argv[1], *map(pathlib.Path, sys.argv[2:]))

@@ -1,7 +1,12 @@
-"""Reads rustdoc's JSON description of the release, made with --document-private-items."""
+"""Reads rustdoc's JSON descriptions of a release, made with --document-private-items and --document-hidden-items."""
 
 import collections
 import json
+import pathlib
+from typing import Any
+
+# The keys under which rustdoc has the number of an item, or a list of such numbers.
+NUMBER_KEYS = {"id", "items", "fields", "tuple", "variants", "impls"}
 
 
 def kind_of(tagged):
@@ -13,17 +18,42 @@ def is_public(item):
     return item["visibility"] == "public"
 
 
-class Crate:
-    """The items of one crate, and the paths by which other crates can name them."""
+def is_non_exhaustive(item: dict[str, Any]) -> bool:
+    return "non_exhaustive" in item["attrs"]
 
-    def __init__(self, file):
-        with open(file, encoding="utf-8") as stream:
-            document = json.load(stream)
-        self.items = {int(number): item for number, item in document["index"].items()}
-        self.definitions = {int(number): entry for number, entry in document["paths"].items()}
+
+def renumbered(value: Any, crate: str, foreign: dict[int, tuple[str, int]], key: str = "id") -> Any:
+    """Replaces each item number, which is valid in one crate only, with (defining crate, number in that crate)."""
+    if isinstance(value, dict):
+        return {name: renumbered(inner, crate, foreign, name) for name, inner in value.items()}
+    if isinstance(value, list):
+        return [renumbered(inner, crate, foreign, key) for inner in value]
+    return foreign.get(value, (crate, value)) if isinstance(value, int) and key in NUMBER_KEYS else value
+
+
+class Crate:
+    """The items of `shimai` and of the crates that it re-exports, and the paths by which callers can name them."""
+
+    def __init__(self, directory: pathlib.Path) -> None:
+        documents = {file.stem: json.loads(file.read_bytes()) for file in sorted(directory.glob("shimai*.json"))}
+        defined = {
+            (entry["kind"], *entry["path"]): (crate, int(number))
+            for crate, document in documents.items()
+            for number, entry in document["paths"].items()
+            if entry["crate_id"] == 0
+        }
+        self.items, self.definitions = {}, {}
+        for crate, document in documents.items():
+            foreign = {}
+            for number, entry in document["paths"].items():
+                self.definitions[crate, int(number)] = entry
+                if entry["crate_id"] != 0 and (place := defined.get((entry["kind"], *entry["path"]))):
+                    foreign[int(number)] = place
+            for number, item in document["index"].items():
+                self.items[crate, int(number)] = renumbered(item, crate, foreign)
         # Every public path of each item, shortest first.
         self.public_paths = collections.defaultdict(list)
-        self._walk(self.items[document["root"]], ["shimai"])
+        self._walk(self.items["shimai", documents["shimai"]["root"]], ["shimai"])
         for paths in self.public_paths.values():
             paths.sort(key=lambda path: (len(path), path))
 
