@@ -45,6 +45,7 @@ pub(crate) struct CopyLab {
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
     hosts: &'static [Host],
+    disk_bytes: u64,
     is_running: Vec<bool>,
     /// Declared last, so that the files are removed after the daemons have stopped.
     dir: TempDir,
@@ -67,24 +68,30 @@ fn configuration(hosts: &[Host], sections: &str, disk_of: impl Fn(usize) -> Path
 impl CopyLab {
     /// Creates the files and namespaces without starting any daemon. In `sections`, `DIR` stands for [`Self::scratch`].
     pub(crate) fn unstarted(hosts: &'static [Host], sections: &str) -> Self {
+        Self::unstarted_with_disks(hosts, sections, DISK_BYTES, "")
+    }
+
+    /// Like [`Self::unstarted`], with disks of this size and further disk options.
+    pub(crate) fn unstarted_with_disks(hosts: &'static [Host], sections: &str, disk_bytes: u64, options: &str) -> Self {
         assert_root();
         let network = Network::new(hosts.len());
         let dir = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("a directory can be created");
         let disk_of = |side: usize| dir.path().join(NAMES[side]).join("disk0.img");
         let text = configuration(hosts, &sections.replace("DIR", &dir.path().display().to_string()), disk_of);
+        let text = text.replacen("disk {", &format!("disk {{{options}"), 1);
         let node = |(side, host): (usize, &Host)| {
             let disks = Vec::from_iter((*host != Host::Diskless).then(|| disk_of(side)));
             let (name, namespace) = (NAMES[side], network.namespaces[side].clone());
             let node = Node::new(name, namespace, dir.path().join(name), (disks, Vec::new()));
             fs::write(node.config(), &text).expect("the directory is writable");
             if let Some(disk) = node.disks.first() {
-                make_sparse(disk, DISK_BYTES);
+                make_sparse(disk, disk_bytes);
                 node.ok(&["create-md", "--force", RESOURCE]);
             }
             node
         };
         let nodes = hosts.iter().enumerate().map(node).collect();
-        Self { nodes, network, hosts, is_running: vec![false; hosts.len()], dir }
+        Self { nodes, network, hosts, disk_bytes, is_running: vec![false; hosts.len()], dir }
     }
 
     /// Starts the daemons and forms the cluster, with the volume served on alpha and all copies synchronized.
@@ -213,7 +220,8 @@ impl CopyLab {
     pub(crate) fn wait_for_clear_bitmaps(&self) {
         let disks = || self.nodes.iter().flat_map(|node| &node.disks);
         let slots = disks().count() as u32 - 1;
-        let layout = Layout::compute(Format::V09, Placement::Internal, DISK_BYTES, slots, Striping::default()).unwrap();
+        let layout =
+            Layout::compute(Format::V09, Placement::Internal, self.disk_bytes, slots, Striping::default()).unwrap();
         let (offset, bytes) = (layout.bitmap, layout.bitmap_words_bytes_for(layout.usable_sectors));
         until("the cleared bits are on the disks", WAIT_TIMEOUT, || {
             let marked = disks().find(|disk| read_at(disk, offset, bytes as usize).iter().any(|byte| *byte != 0));

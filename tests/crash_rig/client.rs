@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
-/// The activity log extents at whose start the client writes. Extent 0 is left to fio.
-const EXTENTS: Range<u64> = 1..7;
+/// The number of activity log extents at whose start one batch writes.
+const BATCH_EXTENTS: u64 = 6;
 const EXTENT_SECTORS: u64 = 8192;
 /// The number of sectors used per extent. It is small, so that writes overlap.
 const USED_SECTORS: u64 = 256;
@@ -23,14 +23,33 @@ pub(crate) fn sectors(extent: u64, first: u64, count: u64) -> Range<u64> {
     first..first + count
 }
 
-#[derive(Default)]
 pub(crate) struct Client {
     pub(crate) legal: LegalContents,
     pub(crate) acknowledged: u64,
     started: u64,
+    /// The client uses extents 1 to this one. Extent 0 is left to fio.
+    extents: u64,
+    /// How often the batches have moved on by one extent.
+    steps: u64,
+}
+
+impl Default for Client {
+    fn default() -> Self {
+        Self::with_extents(BATCH_EXTENTS)
+    }
 }
 
 impl Client {
+    /// A client whose batches move through this many extents in a cycle.
+    pub(crate) fn with_extents(extents: u64) -> Self {
+        Self { legal: LegalContents::default(), acknowledged: 0, started: 0, extents, steps: 0 }
+    }
+
+    /// How often the batches have moved through all extents.
+    pub(crate) fn cycles(&self) -> u64 {
+        self.steps / self.extents
+    }
+
     /// Issues one random operation, as a database might: a batch of writes, a read, zeroes or a flush.
     pub(crate) fn run_operation(&mut self, nbd: &mut Nbd, rng: &mut Rng) -> Result<(), String> {
         let mut draw = |extent| {
@@ -38,12 +57,14 @@ impl Client {
             // Keep FUA rare: on a file it flushes everything, leaving little to lose.
             (sectors(extent, first, count), rng.below(100) == 0)
         };
-        let writes: Vec<_> = EXTENTS.map(&mut draw).collect();
+        let writes: Vec<_> = (0..BATCH_EXTENTS).map(|index| draw(1 + (self.steps + index) % self.extents)).collect();
         let one = writes[rng.below(writes.len() as u64) as usize].0.clone();
         match rng.below(16) {
             0 => self.flush(nbd),
             1 => self.zero(nbd, one),
             2..6 => self.read(nbd, one),
+            // Most batches stay in the same extents, because an activity log record also flushes a file.
+            6..10 => self.write(nbd, &writes).map(|()| self.steps += 1),
             _ => self.write(nbd, &writes),
         }
     }
@@ -83,7 +104,7 @@ impl Client {
     }
 
     pub(crate) fn read_all(&mut self, nbd: &mut Nbd) -> Result<(), String> {
-        used_ranges().try_for_each(|sectors| self.read(nbd, sectors))
+        used_ranges(self.extents).try_for_each(|sectors| self.read(nbd, sectors))
     }
 
     fn read(&mut self, nbd: &mut Nbd, sectors: Range<u64>) -> Result<(), String> {
@@ -96,7 +117,7 @@ impl Client {
 
     /// Checks one backing disk directly, before any resync could repair it.
     pub(crate) fn check_disk(&mut self, disk: &Path) {
-        for sectors in used_ranges() {
+        for sectors in used_ranges(self.extents) {
             let (offset, length) = bytes(&sectors);
             self.check(sectors, &read_at(disk, offset, length as usize));
         }
@@ -114,8 +135,8 @@ fn number_in(sector: &[u8]) -> u64 {
     u64::from_le_bytes(sector[..8].try_into().expect("a sector has eight bytes"))
 }
 
-fn used_ranges() -> impl Iterator<Item = Range<u64>> {
-    EXTENTS.map(|extent| sectors(extent, 0, USED_SECTORS))
+fn used_ranges(extents: u64) -> impl Iterator<Item = Range<u64>> {
+    (1..=extents).map(|extent| sectors(extent, 0, USED_SECTORS))
 }
 
 fn bytes(sectors: &Range<u64>) -> (u64, u32) {

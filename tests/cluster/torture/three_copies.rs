@@ -1,6 +1,8 @@
 //! Injects one or two faults at a time into three copies. After each round, the cluster must serve again with all
 //! guaranteed data and identical disks. The test only restarts daemons and reattaches disks.
 //!
+//! The client writes to more extents than the activity log holds, so the faults meet evictions.
+//!
 //! The `SHIMAI_TORTURE_CLUSTERS` parallel clusters continue until they have had `SHIMAI_TORTURE_COPY_FAULTS` faults together.
 
 use super::random::{lock_client, run_client};
@@ -13,6 +15,8 @@ use crate::harness::configuration::{PORT, RESOURCE};
 use crate::harness::load::Rng;
 use crate::harness::nbd::Nbd;
 use crate::harness::network::address;
+use crate::harness::wait::until;
+use crate::lab::WAIT_TIMEOUT;
 use crate::pause;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,6 +27,12 @@ use std::time::{Duration, Instant};
 const FIRST_ROUNDS: [&[CopyFault]; 2] =
     [&[CopyFault::Rig(Fault::PowerLoss), CopyFault::Rig(Fault::PowerLoss)], &[CopyFault::Rig(Fault::SitePowerLoss)]];
 const DEFAULT_FAULTS: u64 = 4;
+
+/// The smallest `al-extents` that takes effect.
+const LOG_EXTENTS: u64 = 67;
+const USED_EXTENTS: u64 = 80;
+/// The first extent is unused, and the last has the metadata.
+const DISK_BYTES: u64 = (USED_EXTENTS + 2) * (4 << 20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CopyFault {
@@ -43,9 +53,12 @@ struct CopyRig {
 impl CopyRig {
     fn new(seed: u64) -> Self {
         // Without a quorum, a single copy serves.
-        let lab = CopyLab::unstarted(THREE_COPIES, if seed % 3 == 2 { "" } else { "options { quorum majority; }" });
+        let quorum = if seed % 3 == 2 { "" } else { "options { quorum majority; }" };
+        let lab =
+            CopyLab::unstarted_with_disks(THREE_COPIES, quorum, DISK_BYTES, &format!("al-extents {LOG_EXTENTS};"));
         let disks = lab.sides().map(|side| Disk::over(&lab.nodes[side].disks[0], 3 * seed + side as u64)).collect();
-        let (client, sockets) = (Arc::default(), Vec::from_iter(lab.nodes.iter().map(|node| node.nbd_socket())));
+        let client = Arc::new(Mutex::new(Client::with_extents(USED_EXTENTS)));
+        let sockets = Vec::from_iter(lab.nodes.iter().map(|node| node.nbd_socket()));
         let worker = Arc::downgrade(&client);
         std::thread::spawn(move || run_client(&worker, &sockets, Rng::new(!seed)));
         Self { disks, lab: lab.started(), client, rng: Rng::new(seed), sectors_undone: 0 }
@@ -61,7 +74,18 @@ impl CopyRig {
         if round.contains(&site) { vec![site] } else { round }
     }
 
+    /// Waits until the client has written to every extent, and the Primary still writes activity log records after that.
+    fn wait_for_evictions(&self) {
+        let cycles = || lock_client(&self.client).cycles();
+        let goal = cycles() + 2;
+        until("the client has used every extent", WAIT_TIMEOUT, || (cycles() >= goal).then_some(()).ok_or("not yet"));
+        let records = || self.lab.nodes[self.lab.serving()].status().volumes[0].al_writes;
+        let before = records();
+        until("the Primary evicts an extent", WAIT_TIMEOUT, || (records() != before).then_some(()).ok_or("no record"));
+    }
+
     fn run_round(&mut self, seed: u64, round: &[CopyFault]) {
+        self.wait_for_evictions();
         let primary = self.lab.serving();
         // Half of the first faults hit the Primary. The second fault hits another node.
         let first = (primary + [0, 0, 1, 2][self.rng.below(4) as usize]) % 3;
