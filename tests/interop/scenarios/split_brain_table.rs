@@ -41,6 +41,11 @@ impl Cell {
         Self::refers_to(self.row[0], node)
     }
 
+    /// The node whose changes are discarded. It is the first if the table names no survivor.
+    fn loser(&self) -> usize {
+        usize::from(self.survivor.starts_with("ours"))
+    }
+
     fn blocks(&self, node: usize) -> u64 {
         [self.writes.0, self.writes.1][node]
     }
@@ -153,6 +158,8 @@ fn mixed_members<'a>(lab: &'a Lab, actor: Side, dir: &Path) -> [Member<'a>; 2] {
 ///
 /// If the policy counts changes and the kernel should lose, it may have counted shimai's changes as its own in its
 /// first attempt. Then the other node may win.
+///
+/// The policies must still resolve split brains, and `--discard-my-data` must resolve each one that they leave.
 pub(crate) fn interrupted_handshake(lab: &mut Lab, actor: Side) {
     let dir = tempfile::tempdir_in(lab.dir()).expect("there is room");
     let mut members = mixed_members(lab, actor, dir.path());
@@ -181,11 +188,38 @@ pub(crate) fn interrupted_handshake(lab: &mut Lab, actor: Side) {
     }
     assert!(cuts > 0, "no resolution was observed in progress");
     wait_until_decided(&mut members, &cells);
-    check_survivors(&members, &cells, |cell, found| {
-        let loser = usize::from(cell.survivor.starts_with("ours"));
-        let is_miscounted = members[loser].is_kernel() && cell.counts_changes() && found != "a mixture";
+    let found = check_survivors(&members, &cells, |cell, found| {
+        let is_miscounted = members[cell.loser()].is_kernel() && cell.counts_changes() && found != "a mixture";
         found == cell.expected(&members) || found == "nobody" || is_miscounted
     });
+    let resolvable = (0..cells.len()).filter(|number| cells[*number].expected(&members) != "nobody");
+    let (left, resolved): (Vec<usize>, Vec<usize>) = resolvable.partition(|number| found[*number] == "nobody");
+    println!("after {cuts} resets, the policies resolved {} split brains and left {}", resolved.len(), left.len());
+    assert!(resolved.len() > left.len(), "the policies resolved only {resolved:?}, and left {left:?}");
+
+    let unresolved: Vec<usize> = (0..cells.len()).filter(|number| found[*number] == "nobody").collect();
+    discard_losers(&mut members, &cells, &unresolved);
+    let found = survivors(&members, &cells);
+    for number in unresolved {
+        assert_eq!(found[number], ["theirs", "ours"][cells[number].loser()], "r{number}, {}", cells[number]);
+    }
+}
+
+/// Resolves the split brains of these cells as an operator would.
+fn discard_losers(members: &mut [Member; 2], cells: &[Cell], numbers: &[usize]) {
+    for member in &*members {
+        // The kernel refuses to disconnect a resource that is StandAlone.
+        let states = member.states();
+        let waiting = numbers.iter().copied().filter(|number| states[*number].connection != "StandAlone");
+        member.run_admin("disconnect --force", &Vec::from_iter(waiting));
+    }
+    both(members, |node, member| {
+        let (lost, won): (Vec<usize>, Vec<usize>) = numbers.iter().partition(|number| cells[**number].loser() == node);
+        member.run_admin("secondary", &lost);
+        member.run_admin("connect --discard-my-data", &lost);
+        member.run_admin("connect", &won);
+    });
+    wait_until_decided(members, cells);
 }
 
 fn run_table(mut members: [Member; 2], dir: &Path) {
@@ -255,10 +289,24 @@ fn wait(members: &mut [Member; 2], cells: &[Cell], what: &str, holds: impl Fn(&[
 }
 
 /// Compares the disks with the table. `is_right` decides whether the observed survivor of a cell is acceptable.
-fn check_survivors(members: &[Member; 2], cells: &[Cell], is_right: impl Fn(&Cell, &str) -> bool) {
+/// Returns the survivors.
+fn check_survivors(members: &[Member; 2], cells: &[Cell], is_right: impl Fn(&Cell, &str) -> bool) -> Vec<&'static str> {
+    let survivors = survivors(members, cells);
+    let mut wrong = Vec::new();
+    for (number, (cell, found)) in cells.iter().zip(&survivors).enumerate() {
+        if !is_right(cell, found) {
+            wrong.push(format!("r{number}, {cell}: {found} survives instead of {}", cell.expected(members)));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    survivors
+}
+
+/// Reads from the disks whose changes have survived in each cell.
+fn survivors(members: &[Member; 2], cells: &[Cell]) -> Vec<&'static str> {
     let offsets = [0, PEER_OFFSET].map(|offset| [members[0].stored(offset), members[1].stored(offset)]);
     let names = members.each_ref().map(|member| member.name);
-    let mut wrong = Vec::new();
+    let mut survivors = Vec::new();
     for (number, cell) in cells.iter().enumerate() {
         // True if the disk of `node` has the blocks of `survivor`, and none of the other node's.
         let holds = |node: usize, survivor: usize| {
@@ -271,17 +319,14 @@ fn check_survivors(members: &[Member; 2], cells: &[Cell], is_right: impl Fn(&Cel
                 offsets[writer][node][number] == expected
             })
         };
-        let found = match [holds(0, 0), holds(1, 0), holds(0, 1), holds(1, 1)] {
+        survivors.push(match [holds(0, 0), holds(1, 0), holds(0, 1), holds(1, 1)] {
             [true, true, ..] => "ours",
             [.., true, true] => "theirs",
             [true, _, _, true] => "nobody",
             _ => "a mixture",
-        };
-        if !is_right(cell, found) {
-            wrong.push(format!("r{number}, {cell}: {found} survives instead of {}", cell.expected(members)));
-        }
+        });
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    survivors
 }
 
 /// Checks that each kernel that loses as Primary has called its handler. It does so only in a handshake that it completes.
