@@ -36,6 +36,7 @@ mod history;
 mod idle;
 mod ipmi;
 mod lab;
+mod large_configurations;
 mod machine;
 mod manual_failover;
 mod members;

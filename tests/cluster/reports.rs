@@ -1,4 +1,6 @@
 //! What the members report about a cluster that is degraded, and whether their advice works.
+//!
+//! A lease that lapses on an overloaded machine changes the health, so the step `cluster-alone` runs these tests.
 
 use std::fs::{self, File};
 
@@ -19,10 +21,6 @@ fn health(lab: &Lab, side: usize) -> String {
 fn wait_for_health(lab: &Lab, expected: &str) {
     until(&format!("every member reports {expected:?}"), WAIT_TIMEOUT, || {
         let all = [0, 1, ARBITER].map(|side| health(lab, side));
-        // On a busy machine a lease can lapse, and the failed monitor stays a warning until it is cleaned up.
-        if expected == "Health: OK" && all[0].contains("monitor has failed") {
-            lab.nodes[0].shimai(&["resource", "cleanup"]);
-        }
         all.iter().all(|it| *it == all[0] && it.contains(expected)).then_some(()).ok_or(all.join("\n"))
     });
 }
@@ -88,12 +86,9 @@ fn storage_events_reach_every_timeline_and_alert_once() {
     until("all timelines agree, and every member has raised each alert once", WAIT_TIMEOUT, || {
         let (timelines, raised) =
             ([0, 1, ARBITER].map(|side| storage_events(&lab, side)), fs::read_to_string(&alerts).unwrap());
-        let timeline = lab.run(ARBITER, "timeline -1");
         let is_once = |alert: &str| {
             let count = |process: u32| raised.lines().filter(|line| *line == format!("{process} {alert}")).count();
-            // A node raises no alerts for the time in which it counts as lost.
-            let may_miss = |name: &str| timeline.contains(&format!("Node {name} is lost"));
-            lab.nodes.iter().all(|node| (usize::from(!may_miss(node.name))..=1).contains(&count(node.process())))
+            lab.nodes.iter().all(|node| count(node.process()) == 1)
         };
         let expected = ["disk-detached 1", "disk-attached 0", "verify-passed 0", "restored 0", "resized 0"];
         let is_done = timelines.iter().all(|it| *it == timelines[0]) && expected.into_iter().all(is_once);

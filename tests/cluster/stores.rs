@@ -9,7 +9,7 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use std::fs;
 
 /// The number under which a member takes part. A rejoin gives it a new one.
-fn member_number(lab: &Lab, side: usize) -> u64 {
+pub(crate) fn member_number(lab: &Lab, side: usize) -> u64 {
     let status: serde_json::Value = serde_json::from_str(&lab.run(side, "cluster status --json")).expect("it is JSON");
     let members = status["members"].as_array().expect("there are members");
     let own = members.iter().find(|member| member["name"] == lab.nodes[side].name).expect("the node is a member");
@@ -139,59 +139,5 @@ fn one_of_two_whose_store_fails_is_fenced_and_does_not_fence_its_peer() {
     fs::remove_file(&store).and_then(|()| fs::rename(moved, &store)).expect("the directory is writable");
     lab.recover(&writer);
     wait_for_votes(&mut lab, 2);
-    lab.finish(writer, observers);
-}
-
-#[test]
-fn large_revisions_are_dropped_from_history_and_log_and_oversized_changes_are_refused() {
-    let mut lab = Lab::new();
-    let set = |name: &str, round: usize| {
-        let value = format!("{name}={round}{}", "x".repeat(110 << 10));
-        lab.nodes[0].shimai(&["node", "attribute", "alpha", &value])
-    };
-    for round in 0..24 {
-        until("the change is committed", WAIT_TIMEOUT, || {
-            let result = set(&format!("v{}", round % 8), round);
-            if result.exit == Some(0) { Ok(()) } else { Err(result.err) }
-        });
-    }
-    let refusal = set("surplus", 0).err;
-    assert!(refusal.contains("the limit is 900 KiB"), "{refusal}");
-    until("the arbiter has trimmed its history and compacted its log", WAIT_TIMEOUT, || {
-        let revisions = lab.run(ARBITER, "config history").lines().count();
-        let bytes = fs::metadata(store_of(&lab, ARBITER).join("log")).expect("a member has a log file").len();
-        if revisions <= 9 && bytes < 12 << 20 { Ok(()) } else { Err(format!("{revisions} revisions, {bytes} bytes")) }
-    });
-    let saved = lab.scratch().join("saved").display().to_string();
-    lab.run(0, &format!("config save {saved}"));
-    lab.run(0, &format!("config load {saved} --replace"));
-    lab.kill(ARBITER);
-    lab.start(ARBITER);
-    wait_for_votes(&mut lab, 3);
-    assert_eq!(member_number(&lab, ARBITER), 3);
-}
-
-#[test]
-fn volume_fails_over_beside_a_chain_of_990_resources() {
-    let mut lab = Lab::new();
-    let (writer, observers) = (lab.writer(395), lab.observers());
-    let mut text = "property set enable-startup-probes=false\n".to_owned();
-    text.extend(
-        (0..990).map(|it| format!("resource create x{it} exec monitor=false start=true stop=true --disabled\n")),
-    );
-    for (first, then) in (0..990).zip(1..990) {
-        text += &format!("constraint colocation add x{then} with x{first}\nconstraint order x{first} then x{then}\n");
-    }
-    let file = lab.scratch().join("chain");
-    fs::write(&file, text).expect("the directory is writable");
-    until("the chain is loaded", 5 * WAIT_TIMEOUT, || {
-        // After an election the outcome is unknown, and the next attempt may find the resources.
-        let result = lab.nodes[0].shimai(&["--timeout", "300", "config", "load", &file.display().to_string()]);
-        if result.exit == Some(0) || result.err.contains("already") { Ok(()) } else { Err(result.err) }
-    });
-    lab.wait_in_sync();
-    let primary = lab.serving();
-    lab.kill(primary);
-    lab.wait_served_by(1 - primary);
     lab.finish(writer, observers);
 }

@@ -2,7 +2,7 @@
 
 use crate::bench::{comparisons, configuration, copies, mirror, monitoring, scaling, volumes};
 use crate::run::Scope;
-use crate::suites::Suite;
+use crate::suites::{SKIP_LARGE_CONFIGURATIONS, SKIP_REPORTS, Suite};
 use crate::tiers::{self, ECOSYSTEM_PACKAGES, SKIP_UNITS, SKIP_WORKLOADS};
 use crate::{dist, fuzz, packages};
 use anyhow::{Context, Result, bail};
@@ -66,8 +66,19 @@ const EXTENSIONS_SEEDS: u64 = 50_000;
 /// Installs the packages of every step.
 const PACKAGES: Step = function("packages", "Debian packages that the tests use", packages::install);
 
-const CLUSTER_TESTS: &[&str] =
-    &["test", "--locked", "--release", "--test", "cluster", "--", SKIP_UNITS, SKIP_WORKLOADS, tiers::SKIP_DEVICES];
+const CLUSTER_TESTS: &[&str] = &[
+    "test",
+    "--locked",
+    "--release",
+    "--test",
+    "cluster",
+    "--",
+    SKIP_UNITS,
+    SKIP_WORKLOADS,
+    tiers::SKIP_DEVICES,
+    SKIP_REPORTS,
+    SKIP_LARGE_CONFIGURATIONS,
+];
 
 /// The steps of `cargo xtask interop`.
 pub(crate) const INTEROP_ONLY: &[Step] = &[

@@ -14,6 +14,11 @@ use crate::tiers::{SKIP_DEVICES, SKIP_UNITS, SKIP_WORKLOADS};
 /// This test takes about two minutes beside others. `full cluster` runs it.
 const SKIP_COPY_DATABASE: &str = "--skip=copy_database::";
 
+/// Skips the tests of [`CLUSTER_ALONE`].
+pub(crate) const SKIP_REPORTS: &str = "--skip=reports::";
+pub(crate) const SKIP_LARGE_CONFIGURATIONS: &str = "--skip=large_configurations::";
+const SKIP_COPY_TORTURE: &str = "--skip=torture::three_copies::";
+
 /// A test target with a smoke set.
 pub(crate) struct Suite {
     pub(crate) target: &'static str,
@@ -65,10 +70,20 @@ pub(crate) const INTEROP: Suite = Suite {
 /// These tests wait most of the time, so more of them run at once than there are cores.
 pub(crate) const CLUSTER: Suite = Suite {
     target: "cluster",
-    arguments: &[SKIP_UNITS, SKIP_WORKLOADS, SKIP_DEVICES, SKIP_COPY_DATABASE],
+    arguments: &[
+        SKIP_UNITS,
+        SKIP_WORKLOADS,
+        SKIP_DEVICES,
+        SKIP_COPY_DATABASE,
+        SKIP_REPORTS,
+        SKIP_LARGE_CONFIGURATIONS,
+        SKIP_COPY_TORTURE,
+    ],
     environment: &[("RUST_TEST_THREADS", "6")],
     smoke: &[
         "copies::three_copies_fail_over_and_an_absent_copy_returns_by_its_bitmap",
+        "copy_commands::pair_gains_moves_and_loses_a_copy_under_load_and_becomes_a_pair_again",
+        "copy_commands::three_copies_are_grown_rolled_back_cloned_and_repaired",
         "crashes::all_die_at_once_and_nothing_is_lost",
         "crashes::the_other_node_is_promoted_when_the_primarys_node_is_lost",
         "partitions::isolated_primary_fails_over",
@@ -80,6 +95,19 @@ pub(crate) const CLUSTER: Suite = Suite {
     ],
     shards: Some(12),
 };
+
+/// The cluster tests that fail if a lease lapses, or that need both cores. They run one at a time on an idle machine.
+pub(crate) const CLUSTER_ALONE: &[&str] = &[
+    "test",
+    "--locked",
+    "--release",
+    "--test=cluster",
+    "--",
+    "--test-threads=1",
+    "reports::",
+    "large_configurations::",
+    "torture::three_copies::",
+];
 
 impl Suite {
     /// The command that runs the tests that `scope` chooses. Prints their names unless it runs the whole suite.

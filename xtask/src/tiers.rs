@@ -76,7 +76,10 @@ pub(crate) const TEST: &[Step] = &[
         name: "packages",
         heading: "Debian packages that the chosen steps use",
         work: Work::Scoped(|scope| {
-            packages::install_for(|step| scope.steps == ["packages"] || scope.steps.contains(&step))
+            // A step such as `cluster-alone` needs the packages of its suite.
+            packages::install_for(|step| {
+                scope.steps == ["packages"] || scope.steps.iter().any(|it| it.starts_with(step))
+            })
         }),
     },
     FMT,
@@ -116,6 +119,7 @@ pub(crate) const TEST: &[Step] = &[
     }),
     cargo("xtask", "tests of these commands", &["test", "--locked", "--package", "xtask"]),
     cargo("unit", "unit tests, including those that need root", UNIT),
+    cargo("cluster-alone", "the cluster tests that need an idle machine, one at a time", suites::CLUSTER_ALONE),
 ];
 
 pub(crate) const INTEROP: Step =
