@@ -13,7 +13,7 @@ use super::consensus::{CallError, ProposeError};
 use super::member::message::ROLLOUT;
 use super::status::now;
 use crate::Boxed;
-use shimai_cluster::catalog::{COPIES_LEVEL, CatalogError, Edit, can_apply, is_online};
+use shimai_cluster::catalog::{COPIES_LEVEL, CatalogError, Edit, SAFETY_LEVEL, can_apply, is_online};
 use shimai_cluster::state::{ClusterState, Entry, MemberKind};
 use shimai_io::random::random_u64;
 
@@ -82,6 +82,10 @@ impl Manager {
             while Instant::now() < deadline {
                 let (state, id) = (self.wait_for_current_state().await?, random()?);
                 let mut edit = Edit::new(&state, now(), random()?);
+                // A new catalog starts at the highest level, because the level cannot be raised later while a node is down.
+                if state.catalog().version == 0 && self.supports_safety_level().await {
+                    edit.require_safety_level();
+                }
                 change(&mut edit)?;
                 let level = edit.level().max(1);
                 let Some(entry) = edit.into_entry(id, self.consensus.node()) else { return Ok(()) };
@@ -153,13 +157,36 @@ impl Manager {
         })
     }
 
+    /// Whether a change may call [`Edit::require_safety_level`] without being refused. Unless the cluster already requires that
+    /// level, this asks every member once, and a member that does not reply counts as too old.
+    pub async fn supports_safety_level(&self) -> bool {
+        self.supports_safety_level_boxed().await
+    }
+
+    fn supports_safety_level_boxed(&self) -> Boxed<'_, bool> {
+        Box::pin(async move {
+            let state = self.consensus.latest();
+            self.check_member_levels(&state, SAFETY_LEVEL, Instant::now()).await.is_ok()
+        })
+    }
+
     /// Asks every member for its level before the first transaction that needs the level `needed`. After that one, the handshake
     /// refuses older programs.
     async fn check_members_support_catalog(&self, state: &ClusterState, needed: u32) -> Result<(), CatalogError> {
+        self.check_member_levels(state, needed, Instant::now() + LEVEL_TIMEOUT).await
+    }
+
+    /// Checks that every member has the level `needed`, and waits for unreachable members until `deadline`.
+    async fn check_member_levels(
+        &self,
+        state: &ClusterState,
+        needed: u32,
+        deadline: Instant,
+    ) -> Result<(), CatalogError> {
         if state.required_level() >= needed {
             return Ok(());
         }
-        let (mut replies, deadline) = (Vec::new(), Instant::now() + LEVEL_TIMEOUT);
+        let mut replies = Vec::new();
         for member in state.members.keys().map(String::as_str).filter(|member| *member != self.consensus.node()) {
             replies.push((member, self.ask_catalog_level(member, deadline).await));
         }
@@ -210,11 +237,19 @@ fn check_levels(needed: u32, replies: Vec<(&str, Result<Vec<u8>, CallError>)>) -
         }
     }
     let message = match (outdated.join(", "), silent.join(", ")) {
+        (nodes, _) if !nodes.is_empty() && needed >= SAFETY_LEVEL => {
+            format!("this change needs shimai 0.3.0 or later on {nodes}; upgrade there first")
+        }
         (nodes, _) if !nodes.is_empty() && needed >= COPIES_LEVEL => {
             format!("volumes with more than two copies need a newer shimai on {nodes}; upgrade there first")
         }
         (nodes, _) if !nodes.is_empty() => {
             format!("pools and volumes need a newer shimai on {nodes}; upgrade there first")
+        }
+        (_, nodes) if !nodes.is_empty() && needed >= SAFETY_LEVEL => {
+            format!(
+                "this change needs shimai 0.3.0 or later on every member, but there is no reply from {nodes}; start shimaid there"
+            )
         }
         (_, nodes) if !nodes.is_empty() && needed >= COPIES_LEVEL => {
             format!(
@@ -243,7 +278,7 @@ mod tests {
     #[test]
     fn member_of_an_older_version_is_named_when_a_change_needs_a_newer_one() {
         let check = |needed, reply| {
-            let replies = vec![("new", Ok(COPIES_LEVEL.to_string().into_bytes())), ("old", reply)];
+            let replies = vec![("new", Ok(SAFETY_LEVEL.to_string().into_bytes())), ("old", reply)];
             check_levels(needed, replies).map_err(|error| error.message)
         };
         let (node, why) = (|| "old".to_owned(), String::new);
@@ -254,5 +289,8 @@ mod tests {
         assert_eq!(check(COPIES_LEVEL, Err(CallError::Failed { node: node(), why: why() })), upgrade);
         let silent = check(COPIES_LEVEL, Err(CallError::Unreachable { node: node(), why: why() })).unwrap_err();
         assert!(silent.ends_with("no reply from old; start shimaid there"), "{silent}");
+        assert_eq!(check(COPIES_LEVEL, Ok(b"2".to_vec())), Ok(()));
+        let outdated = check(SAFETY_LEVEL, Ok(b"2".to_vec())).unwrap_err();
+        assert_eq!(outdated, "this change needs shimai 0.3.0 or later on old; upgrade there first");
     }
 }

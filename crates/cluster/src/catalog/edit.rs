@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::transaction::{COPIES_LEVEL, Transaction, grant_version};
+use super::transaction::{COPIES_LEVEL, SAFETY_LEVEL, Transaction, grant_version};
 use super::{Catalog, CatalogError, Disk, DiskId, GrantChange, Tombstone, Volume, placement};
 use crate::configuration::Configuration;
 use crate::report::timeline::StorageKind;
@@ -89,7 +89,19 @@ impl<'a> Edit<'a> {
     /// Declares that the change uses a field or an operation of multi-copy volumes. A program with a lower level would apply it
     /// differently, so it cannot be a member once the change is committed.
     pub fn require_copies_level(&mut self) {
-        self.level = COPIES_LEVEL;
+        self.level = self.level.max(COPIES_LEVEL);
+    }
+
+    /// Declares that the change uses a field or an operation of [`SAFETY_LEVEL`]. The change is refused while a member has a lower
+    /// level, and such a program cannot be a member once the change is committed.
+    pub fn require_safety_level(&mut self) {
+        self.level = self.level.max(SAFETY_LEVEL);
+    }
+
+    /// Whether the cluster or this change already requires [`SAFETY_LEVEL`], so that the change may use its fields.
+    #[must_use]
+    pub fn has_safety_level(&self) -> bool {
+        self.level.max(self.state.required_level()) >= SAFETY_LEVEL
     }
 
     /// The catalog level that the change has asked for; 0 if any catalog will do.

@@ -70,7 +70,7 @@ pub use snapshots::{
     request_snapshot,
 };
 pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_of};
-pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, can_apply};
+pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, SAFETY_LEVEL, can_apply};
 pub use types::{
     Catalog, DEFAULT_POOL, Disk, DiskId, Failure, JobKind, Mount, MountState, Operation, OperationKind, Pool, PoolKind,
     PoolUsage, Progress, SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotPart, SnapshotState, Source, Stage, StoppedDisk,

@@ -18,10 +18,13 @@ use shimai_model::copies::CopySet;
 pub const CATALOG_ATTRIBUTE: &str = "#catalog";
 
 /// The version of the catalog's format that this program applies. Release 0.1.0 has level 0.
-pub const CATALOG_LEVEL: u32 = 2;
+pub const CATALOG_LEVEL: u32 = 3;
 
 /// The level that every member needs once the cluster has a multi-copy resource. Any other catalog needs level 1.
 pub const COPIES_LEVEL: u32 = 2;
+
+/// The level of the fields and operations that release 0.3.0 added to protect data from commands. Release 0.2.0 has level 2.
+pub const SAFETY_LEVEL: u32 = 3;
 
 /// Separates the description of a revision from the transaction. No command can produce it: descriptions have one line.
 const SEPARATOR: &str = "\n#catalog ";

@@ -592,7 +592,7 @@ impl OperationKind {
 }
 
 /// Keeps a field out of the log while it is unused, so that a two-copy volume is stored as members of level 1 store it.
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
