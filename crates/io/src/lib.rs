@@ -26,6 +26,7 @@ pub mod descriptor;
 pub mod descriptor_limit;
 pub mod device_stack;
 mod exclusive;
+pub mod file_system;
 pub mod files;
 mod geometry;
 pub mod holes;

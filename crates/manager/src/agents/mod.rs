@@ -17,6 +17,7 @@
 mod checks;
 pub(super) mod device;
 mod device_timeout;
+mod device_users;
 mod disk;
 mod export_size;
 mod front_end;
@@ -45,6 +46,7 @@ use std::time::Duration;
 use thiserror::Error;
 
 pub use device_timeout::{DEVICE_TIMEOUT, run_device_timeout, start_device_timeout};
+pub use device_users::{DeviceUser, UsersError};
 pub use export_size::{ExportInfo, describe_export, open_export};
 pub use front_end::{DEVICE_SOCKET, DeviceReply, DeviceRequest, DeviceTarget, FrontEnd};
 pub use growth::{GROW_DEVICES, grow_devices, run_grow_devices};
@@ -57,7 +59,7 @@ use shimai_cluster::agent::tools::Invocation;
 use shimai_cluster::agent::{AgentCall, AgentClass, AgentMetadata, AgentName, AgentResult, Native, native};
 use shimai_cluster::status::code;
 pub use volume_device::flush_device;
-pub use volume_mounts::{mount_users, mounted_at};
+pub use volume_mounts::{mount_users, mounted_at, volume_users};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]

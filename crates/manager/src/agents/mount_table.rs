@@ -3,14 +3,25 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+/// The major and minor number of a device.
+pub(super) type DeviceNumber = (u64, u64);
+
+/// The directory that a mount covers: its file system and its path there. It is the same in every namespace.
+pub(super) type MountLocation = (DeviceNumber, PathBuf);
+
 /// One entry of the kernel's mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MountEntry {
     /// Unique among the mounts of all namespaces.
     pub(super) id: u64,
-    /// The major and minor number of its device.
-    pub(super) device: (u64, u64),
+    /// The id of the mount that has the mount point.
+    pub(super) parent: u64,
+    pub(super) device: DeviceNumber,
+    /// The directory of the file system that appears at the mount point.
+    pub(super) root: PathBuf,
     pub(super) directory: PathBuf,
+    /// The file system type.
+    pub(super) kind: String,
     pub(super) source: String,
     /// Whether the mount or its file system refuses writes.
     pub(super) is_read_only: bool,
@@ -23,10 +34,24 @@ pub(super) fn mounts() -> Vec<MountEntry> {
 
 /// The mounts of the process with this directory in `/proc`.
 pub(super) fn mounts_of(process: &Path) -> Vec<MountEntry> {
-    String::from_utf8_lossy(&fs::read(process.join("mountinfo")).unwrap_or_default())
-        .lines()
-        .filter_map(parse_line)
-        .collect()
+    parse_table(&fs::read(process.join("mountinfo")).unwrap_or_default())
+}
+
+/// Parses the contents of `mountinfo`.
+pub(super) fn parse_table(bytes: &[u8]) -> Vec<MountEntry> {
+    String::from_utf8_lossy(bytes).lines().filter_map(parse_line).collect()
+}
+
+/// The directory that a mount of `table` covers. `None` for the root of the table.
+pub(super) fn location(table: &[MountEntry], mount: &MountEntry) -> Option<MountLocation> {
+    let parent = table.iter().find(|parent| parent.id == mount.parent)?;
+    Some((parent.device, parent.root.join(mount.directory.strip_prefix(&parent.directory).ok()?)))
+}
+
+/// Parses `MAJOR:MINOR`.
+pub(super) fn parse_device(text: &str) -> Option<DeviceNumber> {
+    let (major, minor) = text.split_once(':')?;
+    Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
 /// Parses a line of `mountinfo`: `ID PARENT MAJOR:MINOR ROOT DIRECTORY OPTIONS [TAG...] - KIND SOURCE OPTIONS`.
@@ -34,19 +59,21 @@ fn parse_line(line: &str) -> Option<MountEntry> {
     let (mount_fields, file_system) = line.split_once(" - ")?;
     let mut mount_fields = mount_fields.split(' ');
     let id = mount_fields.next()?.parse().ok()?;
-    let (major, minor) = mount_fields.nth(1)?.split_once(':')?;
-    let directory = unescape(mount_fields.nth(1)?);
-    let mut file_system = file_system.split(' ').skip(1);
+    let parent = mount_fields.next()?.parse().ok()?;
+    let device = parse_device(mount_fields.next()?)?;
+    let root = unescape(mount_fields.next()?).into();
+    let directory = unescape(mount_fields.next()?).into();
+    let mut file_system = file_system.split(' ');
+    let kind = file_system.next()?.to_owned();
     let source = unescape(file_system.next()?);
     // After an error, newer kernels show ext4 as `rw,emergency_ro`.
     let mut options = mount_fields.next()?.split(',').chain(file_system.next()?.split(','));
     let is_read_only = options.any(|option| matches!(option, "ro" | "emergency_ro"));
-    let device = (major.parse().ok()?, minor.parse().ok()?);
-    Some(MountEntry { id, device, directory: directory.into(), source, is_read_only })
+    Some(MountEntry { id, parent, device, root, directory, kind, source, is_read_only })
 }
 
 /// Decodes the mount table's octal escapes, such as `\040` for a space.
-fn unescape(text: &str) -> String {
+pub(super) fn unescape(text: &str) -> String {
     let mut bytes = Vec::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('\\') {
@@ -69,6 +96,19 @@ fn unescape(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn inherited_mount_has_the_same_location_at_any_path_and_a_container_volume_has_another() {
+        let of_last = |parent: &str, directory: &str| {
+            let text = format!("2 1 {parent} rw - ext4 x rw\n3 2 7:0 / {directory} rw - ext4 /dev/loop0 rw");
+            let table = parse_table(text.as_bytes());
+            location(&table, &table[1]).unwrap()
+        };
+        let on_host = of_last("8:1 / /", "/srv/data");
+        assert_eq!(of_last("8:1 /srv /host", "/host/data"), on_host);
+        assert_ne!(of_last("8:1 /var/container /", "/srv/data"), on_host);
+        assert_ne!(of_last("0:50 / /", "/srv/data"), on_host);
+    }
 
     #[test]
     fn mounts_are_read_as_the_kernel_writes_them() {

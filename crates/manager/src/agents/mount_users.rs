@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use nix::sys::stat::{major, minor};
 use nix::unistd::Pid;
 
 use super::mount_table::{MountEntry, mounts, mounts_of};
+use shimai_io::file_system::cached_status;
 
 /// A process that uses the file system.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,17 +27,34 @@ pub(super) fn users(directory: &Path) -> Vec<MountUser> {
     let mounts = mounts();
     let devices = mounts.iter().filter(|it| it.directory.starts_with(directory)).map(|it| it.device).collect();
     let tree = MountTree { directory, devices, mounts };
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    let others = numbers.filter(|number| *number > 1 && Pid::from_raw(*number) != Pid::this());
-    let of_process = |number: &i32| PathBuf::from(format!("/proc/{number}"));
-    others
-        .filter(|number| tree.is_used_by(&of_process(number)))
-        .map(|number| {
-            let name = fs::read_to_string(of_process(&number).join("comm")).unwrap_or_default();
-            MountUser { process: Pid::from_raw(number), name: name.trim().into() }
-        })
+    processes()
+        .filter(|(pid, process)| *pid > 1 && tree.is_used_by(process))
+        .map(|(pid, _)| MountUser { process: Pid::from_raw(pid), name: process_name(pid) })
         .collect()
+}
+
+/// The id and the directory in `/proc` of every other process.
+pub(super) fn processes() -> impl Iterator<Item = (i32, PathBuf)> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let all = entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse::<i32>().ok()?, entry.path())));
+    all.filter(|(pid, _)| Pid::from_raw(*pid) != Pid::this())
+}
+
+pub(super) fn process_name(pid: i32) -> String {
+    fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim().into()
+}
+
+/// The links to the working directory, root directory, program and open files of a process.
+pub(super) fn file_links(process: &Path) -> impl Iterator<Item = PathBuf> {
+    let files = fs::read_dir(process.join("fd")).into_iter().flatten().flatten().map(|file| file.path());
+    ["cwd", "root", "exe"].map(|link| process.join(link)).into_iter().chain(files)
+}
+
+/// The id of the mount that has a file. The file system is not asked.
+pub(super) fn mount_id(path: &Path) -> Option<u64> {
+    let file = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(path).ok()?;
+    let fields = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
+    fields.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse().ok()
 }
 
 /// The file systems at and below a directory.
@@ -54,9 +71,8 @@ impl MountTree<'_> {
             fs::read_link(&link).is_ok_and(|target| target.starts_with(self.directory))
                 && self.device_of(process, &link).is_some_and(|device| self.devices.contains(&device))
         };
-        let files = fs::read_dir(process.join("fd")).into_iter().flatten().flatten().map(|file| file.path());
         let maps = || String::from_utf8_lossy(&fs::read(process.join("maps")).unwrap_or_default()).into_owned();
-        ["cwd", "root", "exe"].into_iter().map(|link| process.join(link)).chain(files).any(is_inside)
+        file_links(process).any(is_inside)
             || maps()
                 .lines()
                 .filter_map(mapping)
@@ -65,19 +81,17 @@ impl MountTree<'_> {
 
     /// Returns the device of the file that a link in `/proc/PID` refers to.
     fn device_of(&self, process: &Path, link: &Path) -> Option<(u64, u64)> {
-        let file = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(link).ok()?;
-        let fields = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
-        let id: u64 = fields.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse().ok()?;
+        let id = mount_id(link)?;
         let among =
             |mounts: &[MountEntry]| mounts.iter().find(|mounted| mounted.id == id).map(|mounted| mounted.device);
         // A process in a chroot does not list the mount that holds its root.
-        let by_stat = || file.metadata().ok().map(|it| (major(it.dev()), minor(it.dev())));
+        let by_stat = || cached_status(link).ok().map(|status| status.device);
         among(&self.mounts).or_else(|| among(&mounts_of(process))).or_else(by_stat)
     }
 }
 
 /// Parses `ADDRESSES RIGHTS OFFSET MAJOR:MINOR INODE PATH`, whose device is hexadecimal.
-fn mapping(line: &str) -> Option<((u64, u64), &Path)> {
+pub(super) fn mapping(line: &str) -> Option<((u64, u64), &Path)> {
     let (major, minor) = line.split(' ').nth(3)?.split_once(':')?;
     let device = (u64::from_str_radix(major, 16).ok()?, u64::from_str_radix(minor, 16).ok()?);
     Some((device, Path::new(&line[line.find('/')?..])))

@@ -1,10 +1,42 @@
 //! Finds the file system that the agent `mount` has mounted from a replicated volume, and its users.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::AgentHost;
-use super::mount_table::mounts;
+use super::device_users::{DeviceTree, DeviceUser, UsersError, search};
+use super::local_devices::local_devices;
+use super::mount_table::{location, mounts};
 use super::mount_users::users;
+
+/// The names of the processes that open a device or a mount point for a moment, to check it.
+const PROBING_PROCESSES: [&str; 3] = ["shimai-fs", "systemd-udevd", "(udev-worker)"];
+
+/// Returns what uses the local block devices of a resource. `run_dir` is the daemon's run directory.
+///
+/// The cluster's own mount is not a user, and neither is an unused copy of it that another mount namespace has inherited.
+///
+/// # Errors
+/// The users are unknown, because the search has not ended within a few seconds.
+pub async fn volume_users(run_dir: &Path, resource: &str) -> Result<Vec<DeviceUser>, UsersError> {
+    let (run_dir, resource) = (run_dir.to_owned(), resource.to_owned());
+    search(move || {
+        let managed = mounted_at(&run_dir, &resource).map(|(device, _)| device);
+        let devices = local_devices(&run_dir).into_iter().filter(|device| device.resource == resource);
+        let devices: BTreeSet<PathBuf> = devices.map(|device| device.path).chain(managed.clone()).collect();
+        let (table, mut users) = (mounts(), BTreeSet::new());
+        for device in devices {
+            let Some(tree) = DeviceTree::of(&device) else { continue };
+            let own = table.iter().find(|mount| tree.has(mount)).filter(|_| managed.as_ref() == Some(&device));
+            users.extend(tree.users(own.and_then(|own| location(&table, own)).as_ref()));
+        }
+        users.retain(
+            |user| !matches!(user, DeviceUser::Process { name, .. } if PROBING_PROCESSES.contains(&name.as_str())),
+        );
+        users.into_iter().collect()
+    })
+    .await
+}
 
 /// Returns the block device and the mount point of a resource's volume 0, if the cluster has mounted it on this node.
 /// `run_dir` is the daemon's run directory. It blocks.

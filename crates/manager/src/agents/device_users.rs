@@ -1,0 +1,235 @@
+//! Finds what uses a block device on this node: processes, mounts in any namespace, stacked devices and swap areas.
+//!
+//! Device numbers decide, because a container has a file system at a path of its own. The search reads `/proc`, `/sys` and
+//! cached attributes, so it does not wait for a hung file system. It can still wait for a lock of a process that does, and
+//! therefore runs on a thread that the caller abandons after a timeout.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::sys::stat::{major, minor};
+use thiserror::Error;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::timeout;
+
+use super::mount_table::{
+    DeviceNumber, MountEntry, MountLocation, location, mounts, mounts_of, parse_device, unescape,
+};
+use super::mount_users::{file_links, mapping, mount_id, process_name, processes};
+use shimai_io::file_system::cached_status;
+use shimai_io::loop_device::backing_file;
+
+/// How long a search may take. It normally takes milliseconds.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Limits the threads that abandoned searches can leave behind.
+static SEARCHES: Semaphore = Semaphore::const_new(16);
+
+/// Something that uses a block device, or a file system on it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum DeviceUser {
+    /// A process has the device open, or has a file, a mapping or its working directory on it.
+    #[non_exhaustive]
+    Process {
+        /// The process id.
+        pid: i32,
+        /// The process's name.
+        name: String,
+        /// Whether it uses a file system, and not only the device node.
+        uses_files: bool,
+    },
+    /// A file system on the device is mounted.
+    #[non_exhaustive]
+    Mount {
+        /// The mount point, as its namespace sees it.
+        directory: PathBuf,
+        /// The id and name of the first process in that namespace. `None` for the daemon's namespace.
+        process: Option<(i32, String)>,
+    },
+    /// Another block device is built on the device: a logical volume, an array or a loop device.
+    #[non_exhaustive]
+    Holder {
+        /// The other device's name.
+        name: String,
+    },
+    /// The kernel swaps to the device, or to a file on it.
+    #[non_exhaustive]
+    Swap {
+        /// The device or file.
+        path: PathBuf,
+    },
+}
+
+impl fmt::Display for DeviceUser {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = match self {
+            Self::Process { pid, name, .. } => format!("{name} ({pid})"),
+            Self::Mount { directory, process: None } => format!("a mount at {}", directory.display()),
+            Self::Mount { directory, process: Some((pid, name)) } => {
+                format!("a mount at {} in the namespace of {name} ({pid})", directory.display())
+            }
+            Self::Holder { name } => format!("the device {name}"),
+            Self::Swap { path } => format!("the swap area {}", path.display()),
+        };
+        // Any local user chooses these names.
+        f.write_str(&shimai_model::text::single_line(&text))
+    }
+}
+
+/// The reason why the users of a device are unknown.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum UsersError {
+    /// The search waits for the kernel.
+    #[error("the search for users has not ended in time; a process may be waiting for a hung disk")]
+    TimedOut,
+    /// The search could not run.
+    #[error("cannot search for users: {0}")]
+    Failed(#[from] io::Error),
+}
+
+/// Runs a search on a thread of its own, so that a blocked search does not delay the shutdown of the runtime either.
+pub(super) async fn search<T: Send + 'static>(find: impl FnOnce() -> T + Send + 'static) -> Result<T, UsersError> {
+    let searching = async {
+        let permit = SEARCHES.acquire().await.map_err(io::Error::other)?;
+        let (sender, receiver) = oneshot::channel();
+        std::thread::Builder::new().name("find-users".into()).spawn(move || {
+            let _ = sender.send(find());
+            drop(permit);
+        })?;
+        receiver.await.map_err(io::Error::other)
+    };
+    Ok(timeout(SEARCH_TIMEOUT, searching).await.map_err(|_| UsersError::TimedOut)??)
+}
+
+/// A block device and its partitions.
+#[derive(Clone, Debug)]
+pub(super) struct DeviceTree {
+    numbers: BTreeSet<DeviceNumber>,
+}
+
+impl DeviceTree {
+    /// Looks a device up without opening it. `None` if the path is not a block device.
+    pub(super) fn of(device: &Path) -> Option<Self> {
+        let number = cached_status(device).ok()?.block_device?;
+        let partitions = entries(&sysfs_directory(number)).filter(|entry| entry.join("partition").exists());
+        let partitions = partitions.filter_map(|entry| parse_device(&attribute(&entry, "dev")?));
+        Some(Self { numbers: partitions.chain([number]).collect() })
+    }
+
+    /// Whether the mount's file system is on one of the devices.
+    pub(super) fn has(&self, mount: &MountEntry) -> bool {
+        // Btrfs reports a device number of its own.
+        self.numbers.contains(&mount.device) || (mount.kind == "btrfs" && self.has_node(Path::new(&mount.source)))
+    }
+
+    /// Lists the users, except for the mount at `expected` and the copies of it that other namespaces have inherited.
+    pub(super) fn users(&self, expected: Option<&MountLocation>) -> BTreeSet<DeviceUser> {
+        let (mut users, mut found) = (BTreeSet::new(), Vec::<MountEntry>::new());
+        for (pid, table) in mount_tables() {
+            for mount in table.iter().filter(|mount| self.has(mount)) {
+                let is_nested = table.iter().any(|parent| parent.id == mount.parent && self.has(parent));
+                let is_expected = expected.is_some() && location(&table, mount).as_ref() == expected;
+                if !is_nested && !is_expected && found.iter().all(|known| known.id != mount.id) {
+                    let process = pid.map(|pid| (pid, process_name(pid)));
+                    users.insert(DeviceUser::Mount { directory: mount.directory.clone(), process });
+                }
+                found.push(mount.clone());
+            }
+        }
+        users.extend(processes().filter_map(|(pid, directory)| self.process(pid, &directory, &found)));
+        users.extend(self.holders().chain(self.loop_devices(&found)).map(|name| DeviceUser::Holder { name }));
+        let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
+        let areas = swaps.lines().skip(1).filter_map(|line| line.split_whitespace().next().map(unescape));
+        let areas = areas.map(PathBuf::from).filter(|path| self.access(path, &found).is_some());
+        users.extend(areas.map(|path| DeviceUser::Swap { path }));
+        users
+    }
+
+    fn has_node(&self, path: &Path) -> bool {
+        let number = || cached_status(path).ok()?.block_device;
+        path.starts_with("/dev") && number().is_some_and(|number| self.numbers.contains(&number))
+    }
+
+    fn process(&self, pid: i32, directory: &Path, mounts: &[MountEntry]) -> Option<DeviceUser> {
+        let maps = fs::read(directory.join("maps")).unwrap_or_default();
+        let is_ours = |device| self.numbers.contains(&device) || mounts.iter().any(|mount| mount.device == device);
+        let access = if String::from_utf8_lossy(&maps).lines().filter_map(mapping).any(|(device, _)| is_ours(device)) {
+            Access::File
+        } else {
+            file_links(directory).filter_map(|link| self.access(&link, mounts)).max()?
+        };
+        Some(DeviceUser::Process { pid, name: process_name(pid), uses_files: access == Access::File })
+    }
+
+    /// How a file leads to the devices, if it does. `mounts` are those of the devices.
+    fn access(&self, file: &Path, mounts: &[MountEntry]) -> Option<Access> {
+        let status = cached_status(file).ok();
+        // A lazily unmounted file system is in no mount table, and one that has shut down reports no status.
+        let id = status.and_then(|status| status.mount_id).or_else(|| mount_id(file));
+        if status.is_some_and(|it| self.numbers.contains(&it.device)) || mounts.iter().any(|it| Some(it.id) == id) {
+            return Some(Access::File);
+        }
+        self.numbers.contains(&status?.block_device?).then_some(Access::Node)
+    }
+
+    fn holders(&self) -> impl Iterator<Item = String> {
+        let holders = self.numbers.iter().flat_map(|number| entries(&sysfs_directory(*number).join("holders")));
+        holders
+            .filter_map(|holder| attribute(&holder, "dm/name").or_else(|| Some(holder.file_name()?.to_str()?.into())))
+    }
+
+    /// The loop devices on one of the devices, or on a file in `mounts`. sysfs does not list them as holders.
+    fn loop_devices(&self, mounts: &[MountEntry]) -> impl Iterator<Item = String> {
+        entries(Path::new("/sys/block")).filter_map(move |entry| {
+            let file = PathBuf::from(attribute(&entry, "loop/backing_file")?);
+            let node = Path::new("/dev").join(entry.file_name()?);
+            // The same path can name another file in another namespace. Unrelated files are not asked, since they may hang.
+            let is_on_mount = mounts
+                .iter()
+                .any(|mount| mount.directory.parent().is_some() && file.starts_with(&mount.directory))
+                && backing_file(&node).is_ok_and(|(device, _)| self.numbers.contains(&(major(device), minor(device))));
+            (is_on_mount || self.has_node(&file)).then(|| node.display().to_string())
+        })
+    }
+}
+
+/// How a process or the kernel reaches a device.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Access {
+    Node,
+    File,
+}
+
+/// The daemon's mount table, and then each different one with the first process that has it.
+fn mount_tables() -> impl Iterator<Item = (Option<i32>, Vec<MountEntry>)> {
+    // A process lists only the mounts below its root directory.
+    let view = |process: &Path| ["ns/mnt", "root"].map(|link| fs::read_link(process.join(link)).ok());
+    let mut seen = BTreeSet::from([view(Path::new("/proc/self"))]);
+    let others = processes().filter_map(move |(pid, directory)| {
+        let key = Some(view(&directory)).filter(|key| !seen.contains(key))?;
+        // The table of a process that has just exited is empty.
+        let table = Some(mounts_of(&directory)).filter(|table| !table.is_empty())?;
+        seen.insert(key);
+        Some((Some(pid), table))
+    });
+    std::iter::once((None, mounts())).chain(others)
+}
+
+/// The directory of a block device in sysfs.
+pub(super) fn sysfs_directory((major, minor): DeviceNumber) -> PathBuf {
+    format!("/sys/dev/block/{major}:{minor}").into()
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+fn attribute(directory: &Path, name: &str) -> Option<String> {
+    Some(fs::read_to_string(directory.join(name)).ok()?.trim_end().to_owned())
+}
