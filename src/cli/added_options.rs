@@ -26,6 +26,16 @@ pub(super) fn force_resize() -> Arg {
     force("Shrink even if that cuts off part of a file system, partition table or LVM volume")
 }
 
+/// Defines the `--force` option of `volume delete` and `snapshot rollback`.
+pub(super) fn force_despite_users() -> Arg {
+    force("Continue although the volume is in use: end its processes and disconnect its clients")
+}
+
+/// Defines the `--force` option of `restore`.
+pub(super) fn force_restore() -> Arg {
+    force("Continue although NBD clients are connected or may reconnect, and disconnect them")
+}
+
 /// Defines the `--wait` option of `verify`.
 pub(super) fn wait_for_verify() -> Arg {
     let help = "Verify from the start unless --start or --stop is given, wait for the end, and fail if a block differs";
@@ -47,7 +57,7 @@ pub(super) fn keep_backups() -> Arg {
 /// The values of these flags.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AddedOptions {
-    force: bool,
+    pub(super) force: bool,
     wait: bool,
     pub(super) full: bool,
     pub(super) keep_backups: Option<u32>,
@@ -63,7 +73,8 @@ impl AddedOptions {
 
 impl FromArgMatches for AddedOptions {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let is_set = |id| matches.subcommand().is_some_and(|(_, it)| matches!(it.try_get_one(id), Ok(Some(&true))));
+        let commands = || std::iter::successors(matches.subcommand(), |(_, outer)| outer.subcommand());
+        let is_set = |id| commands().any(|(_, it)| matches!(it.try_get_one(id), Ok(Some(&true))));
         let keep_backups = matches.subcommand().and_then(|(_, it)| it.try_get_one::<u32>(KEEP).ok()?.copied());
         Ok(Self { force: is_set(FORCE), wait: is_set(WAIT), full: is_set(FULL), keep_backups })
     }

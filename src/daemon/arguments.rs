@@ -25,8 +25,8 @@ pub struct Arguments {
     /// Directory for the admin and NBD sockets
     #[arg(long, value_name = "DIR", env = "SHIMAI_RUN_DIR", default_value = "/run/shimai")]
     pub run_dir: PathBuf,
-    /// Directory for persistent state: the cluster store, checkpoints, split-brain undo snapshots and disk sizes; created at
-    /// start
+    /// Directory for persistent state: the volumes and snapshots of the default pool, the cluster store, checkpoints,
+    /// split-brain undo snapshots and disk sizes; created at start
     #[arg(long, value_name = "DIR", env = "SHIMAI_STATE_DIR", default_value = "/var/lib/shimai")]
     pub state_dir: PathBuf,
     /// Serve NBD over TCP, one port for each resource, counted up from this one; a resource keeps its port

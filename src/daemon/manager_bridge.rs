@@ -61,6 +61,7 @@ pub(super) async fn refuse_manual_command(node: &Node, request: &Request, name: 
         (Verb::Primary | Verb::Secondary, Some(true)) => {
             ("chooses its Primary", format!("resource move {name} NODE --promoted"))
         }
+        (Verb::Invalidate, Some(true)) => return Ok(super::storage_commands::check_invalidate(node, name)?),
         _ => return Ok(()),
     };
     let message = format!("{name} is managed by the cluster, which {what}");

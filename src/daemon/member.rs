@@ -181,6 +181,7 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
     }
     tokio::spawn(rollout::serve_calls(Arc::downgrade(node), rollout_calls));
     tokio::spawn(super::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    tokio::spawn(super::volumes::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     tokio::spawn(super::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     tokio::spawn(super::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     tokio::spawn(super::storage_commands::advance_operations(Arc::downgrade(&manager)));

@@ -408,6 +408,7 @@ impl Node {
             nbd_port_offset,
             resume: Some(resume),
             multi_copy,
+            clients: volumes::clients::registry_for_start(self, &name),
         };
         let running = Arc::new(RunningResource::start(spec, extensions, resource).await?);
         running.observe(self.storage_reports.observer(&name));

@@ -149,6 +149,7 @@ pub(super) struct ResourceLoop {
     multi_copy: Option<MultiCopySpec>,
     /// Whether the daemon is being replaced.
     is_paused: bool,
+    registry: std::sync::Arc<super::ClientRegistry>,
     // Dropped last, because dropping it waits for the I/O in flight.
     ring: Ring,
 }
@@ -166,6 +167,7 @@ impl ResourceLoop {
             PeerLinks::new(&spec.peers, spec.link_tls.clone(), timeout, pool.clone()).map_err(EngineError::Listen)?;
         let mut nbd = NbdServer::new(&spec.nbd, &spec.nbd_passed, spec.nbd_limits, spec.nbd_tls.clone(), pool.clone())?;
         nbd.shared_port = extensions.shared_port;
+        nbd.registry.clone_from(&extensions.clients);
         let mut resource = copies::new_replica(&spec.settings, extensions.multi_copy.as_ref());
         resource.set_digests(extensions.digests);
         resource.set_nbd_port_offset(extensions.nbd_port_offset);
@@ -211,6 +213,7 @@ impl ResourceLoop {
             resume: extensions.resume,
             multi_copy: extensions.multi_copy,
             is_paused: false,
+            registry: extensions.clients,
             ring,
             mailbox,
             spec,
@@ -395,6 +398,7 @@ impl ResourceLoop {
             settings: &self.spec.settings,
             resource: &self.resource,
             disks: &self.disks,
+            registry: &self.registry,
             exported_undo: &self.exported_undo,
             snapshots: &self.volume_snapshots.exports,
             images: self.images.as_ref(),

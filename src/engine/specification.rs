@@ -89,6 +89,8 @@ pub(crate) struct Extensions {
     pub(crate) resume: Option<super::ResumeSpec>,
     /// Set if the resource follows the multi-copy rules.
     pub(crate) multi_copy: Option<super::MultiCopySpec>,
+    /// Where the resource registers its NBD clients, and finds the cluster's rules for them.
+    pub(crate) clients: std::sync::Arc<super::ClientRegistry>,
 }
 
 /// The limits on connections and memory for a resource's NBD clients.

@@ -52,6 +52,12 @@ pub(crate) struct VolumeView {
     pub(crate) primary: Option<String>,
     /// The NBD URI on the Primary.
     pub(crate) uri: Option<String>,
+    /// The export name that is valid only until the contents are replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) export: Option<String>,
+    /// What uses the volume. Only `volume show` asks for that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) users: Option<Vec<UserView>>,
     pub(crate) copies: Vec<CopyView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) diskless_hosts: Vec<CopyView>,
@@ -71,6 +77,34 @@ pub(crate) struct VolumeView {
     pub(crate) schedules: Vec<ScheduleView>,
     /// Why the last operation was undone, or why a step keeps failing.
     pub(crate) problem: Option<String>,
+}
+
+/// One user of a volume.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct UserView {
+    pub(crate) kind: UserKind,
+    /// `None` for a client that is not connected.
+    pub(crate) node: Option<String>,
+    pub(crate) description: String,
+}
+
+/// The kind of a [`UserView`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum UserKind {
+    /// A cluster resource that needs the volume.
+    Resource,
+    /// A connected NBD client.
+    Client,
+    /// An NBD client that has lost its connection, and may reconnect.
+    DisconnectedClient,
+    /// A block device from `attach-device`.
+    Device,
+    /// A process, a mount, a swap area or another device on a block device of the volume.
+    Local,
+    /// The node could not be asked. The description has the reason.
+    #[serde(other)]
+    Unknown,
 }
 
 /// The copy of a volume on one node.
@@ -224,6 +258,8 @@ impl VolumeView {
         let primary = catalog::holder(state, name).filter(|node| catalog::is_online(state, node));
         let rebuild_after =
             volume.rebuild_after_seconds.map(|seconds| ("rebuild-after".to_owned(), catalog::format_interval(seconds)));
+        let network_writes =
+            volume.allows_network_writes.then(|| ("allow-network-writes".to_owned(), "yes".to_owned()));
         let masked = |(key, value): (&String, &String)| {
             (key.clone(), if key.ends_with("secret") { "****".to_owned() } else { value.clone() })
         };
@@ -240,13 +276,15 @@ impl VolumeView {
             state: state_name(volume, (primary.is_some(), moving_to.is_some()), &copies, &diskless_hosts).to_owned(),
             primary: primary.map(str::to_owned),
             uri: None,
+            export: catalog::contents_id(state, volume).map(|id| format!("{name}/id={id:016x}")),
+            users: None,
             copies,
             diskless_hosts,
             minimum: sites.map(|(set, serving)| set.minimum(serving)),
             moving_to,
             mount: volume.mount.as_ref().map(|mount| mount.directory.clone()),
             vip: volume.vip.clone(),
-            options: volume.options.iter().map(masked).chain(rebuild_after).collect(),
+            options: volume.options.iter().map(masked).chain(rebuild_after).chain(network_writes).collect(),
             snapshots: snapshots.into_iter().map(|(own, snapshot)| SnapshotView::of(name, own, snapshot)).collect(),
             schedules: volume.schedules.iter().map(|(job, schedule)| ScheduleView::of(name, *job, schedule)).collect(),
             problem: volume.failure.as_ref().map(|failure| failure.reason.clone()),

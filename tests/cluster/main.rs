@@ -76,6 +76,7 @@ mod volume_commands;
 mod volume_crashes;
 mod volume_file_systems;
 mod volume_lab;
+mod volume_users;
 mod volumes;
 mod writer;
 #[path = "../sim/zones.rs"]

@@ -37,6 +37,7 @@ pub enum BackupCommand {
     #[command(arg = super::added_options::keep_backups())]
     Backup(Backup),
     /// Overwrite the volumes with a backup; run it on the Primary
+    #[command(arg = super::added_options::force_restore())]
     Restore(Restore),
     /// Manage checkpoints for incremental backups with other programs
     #[command(subcommand)]

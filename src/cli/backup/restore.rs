@@ -1,19 +1,22 @@
 //! The `restore` command. It takes each cluster from the newest image of the chain that has it, and writes it through
-//! the Primary's export, which updates both disks.
+//! the Primary's export, which updates all copies. No other client can open the volume meanwhile.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::pipeline::Pipeline;
 use super::qcow2::{CLUSTER_BYTES, TABLE_CLUSTERS};
 use super::{BackupDirectory, Chain, Restore, status};
 use crate::cli::arguments::Common;
 use crate::cli::client::manager_request;
-use crate::cli::confirmation;
-use crate::cli::nbd::Connection;
+use crate::cli::nbd::{Connection, ExportAddress};
+use crate::cli::{confirmation, storage};
+use crate::cluster::catalog::StorageCommand;
 use crate::cluster::storage::RESTORE_NOTE;
+use crate::control::{Request, Response, Verb};
+use crate::engine::EXCLUSIVE;
 use crate::io::date::date;
 use crate::model::ids::CheckpointId;
 use crate::model::state::Role;
@@ -46,7 +49,7 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
         "{backup} contains a volume of another backup"
     );
     if !options.dry_run {
-        exports(common, name, &chains)?;
+        exports(common, name, &chains, false)?;
         let losses = Vec::from_iter(
             (!options.yes).then(|| format!("all data on {name} will be replaced by {backup}, on both nodes")),
         );
@@ -62,9 +65,8 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
         return Ok(0);
     }
     // Check the exports again, because the verification may have taken hours.
-    for (uri, (volume, chain)) in exports(common, name, &chains)?.iter().zip(&mut chains) {
-        let written =
-            Connection::open(&uri.parse()?).and_then(|connection| write(&mut Pipeline::new(connection), chain));
+    for (export, (volume, chain)) in exports(common, name, &chains, true)?.iter().zip(&mut chains) {
+        let written = Connection::open(export).and_then(|connection| write(&mut Pipeline::new(connection), chain));
         if let Err(error) = &written {
             report_to_timeline(common, name, "failed", &format!("volume {volume}: {error:#}"));
         }
@@ -86,24 +88,43 @@ fn report_to_timeline(common: &Common, name: &str, outcome: &str, detail: &str) 
     let _ = super::send_request(common, manager_request([RESTORE_NOTE, name, outcome, detail]));
 }
 
-/// Returns the NBD URI of each volume. Fails unless this node is Primary and the volumes match the backup, are unused
-/// and are large enough.
-fn exports(common: &Common, name: &str, chains: &[(u16, Chain)]) -> Result<Vec<String>> {
+/// Returns the export of each volume. Fails unless this node is Primary and the volumes match the backup, are unused
+/// and are large enough. With `begins`, the daemon records that the contents are being replaced.
+fn exports(common: &Common, name: &str, chains: &[(u16, Chain)], begins: bool) -> Result<Vec<ExportAddress>> {
     let status = status(common, name)?;
     ensure!(status.role == Role::Primary, "{name} is {} on this node; restore it on the Primary", status.role);
     let (ours, theirs): (Vec<_>, Vec<_>) =
         (status.volumes.iter().map(|it| it.number).collect(), chains.iter().map(|it| it.0).collect());
     ensure!(ours == theirs, "{name} has the volumes {ours:?}, but the backup has {theirs:?}");
+    let open = status.volumes.iter().find(|volume| volume.open).map(|volume| volume.number);
     let exports = status.volumes.into_iter().zip(chains).map(|(volume, (number, chain))| {
         let (has, needs) = (volume.size_sectors * 512, chain[0].1.label.bytes);
-        ensure!(!volume.open, "{name}/{number} is in use; unmount it and disconnect its clients");
         ensure!(
             has >= needs,
-            "{name}/{number} has {has} bytes, but the backup needs {needs}; grow it with `shimai resize` first"
+            "{name}/{number} has {has} bytes, but the backup needs {needs}; grow it first, with `shimai volume grow` or `shimai resize`"
         );
-        volume.nbd.into_iter().next().context("it is not exported")
+        volume.nbd.into_iter().next().context("it is not exported")?.parse()
     });
-    exports.collect()
+    let mut exports = exports.collect::<Result<Vec<ExportAddress>>>()?;
+    if has_user_check(common)? {
+        let check = StorageCommand::PrepareRestore { resource: name.into(), is_forced: common.added.force, begins };
+        for response in super::send_request(common, storage::request(&check))? {
+            if let (Response::Text(warning), false) = (response, begins) {
+                remark!("{warning}");
+            }
+        }
+        exports.iter_mut().for_each(|address| address.export += EXCLUSIVE);
+    } else if let Some(number) = open {
+        bail!("{name}/{number} is in use; unmount it and disconnect its clients");
+    }
+    Ok(exports)
+}
+
+/// Whether the daemon can check the users of a volume. One from before 0.3.0 still runs after a package upgrade.
+fn has_user_check(common: &Common) -> Result<bool> {
+    let replies = super::send_request(common, Request::new(Verb::Version, None))?;
+    let is_old = |version: &str| version.split(' ').any(|it| it.starts_with("0.1.") || it.starts_with("0.2."));
+    Ok(!replies.iter().any(|reply| matches!(reply, Response::Text(version) if is_old(version))))
 }
 
 fn write(pipeline: &mut Pipeline, chain: &mut Chain) -> Result<()> {

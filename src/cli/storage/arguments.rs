@@ -107,6 +107,7 @@ pub enum VolumeArguments {
         size: u64,
     },
     /// Delete a volume with its data and snapshots
+    #[command(arg = crate::cli::added_options::force_despite_users())]
     Delete {
         /// Name of the volume
         name: String,
@@ -235,6 +236,7 @@ pub enum SnapshotArguments {
     /// Delete a snapshot
     Delete(SnapshotName),
     /// Return a volume to a snapshot, keeping its current data as a new snapshot
+    #[command(arg = crate::cli::added_options::force_despite_users())]
     Rollback {
         #[command(flatten)]
         snapshot: SnapshotName,

@@ -23,7 +23,7 @@ use crate::cluster::catalog::{
     StorageCommand, VolumeCommand,
 };
 use crate::control::{Request, Response};
-use crate::watch::storage_view::{StorageView, VolumeView};
+use crate::watch::storage_view::{StorageView, UserView, VolumeView};
 
 /// Exit code: the command names a volume that does not exist.
 const EXIT_USAGE: u8 = 1;
@@ -41,6 +41,10 @@ pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> anyh
     if let Err(exit) = confirm(common, command)? {
         return Ok(exit);
     }
+    let change = match change {
+        StorageCommand::Volume(change) if common.added.force => StorageCommand::Forced(change),
+        change => change,
+    };
     Ok(run_admin_command(arguments, request(&change))?.unwrap_or(EXIT_USAGE))
 }
 
@@ -197,7 +201,10 @@ fn list(common: &Common, command: &StorageArguments) -> anyhow::Result<u8> {
             Ok(render(*format, &view.volumes[..], output::volumes))
         }
         StorageArguments::Volume(VolumeArguments::Show { name, format }) => {
-            Ok(render(*format, &select(view, Some(name))?[0], output::volume))
+            let volume = select(view, Some(name))?.remove(0);
+            let users =
+                fetch_users(common, name).map_err(|error| remark!("shimai: cannot list the users of {name}: {error}"));
+            Ok(render(*format, &VolumeView { users: users.ok(), ..volume }, output::volume))
         }
         StorageArguments::Snapshot(SnapshotArguments::List { volume, format }) => {
             let all: Vec<_> = select(view, volume.as_ref())?.into_iter().flat_map(|volume| volume.snapshots).collect();
@@ -237,6 +244,13 @@ fn fetch_view(common: &Common, asks_nodes: bool) -> Outcome<StorageView> {
             Ok(Ok(view))
         }
         Err(failure) => Ok(Err(print_failure(&mut std::io::stderr(), "shimai", failure))),
+    }
+}
+
+fn fetch_users(common: &Common, name: &str) -> anyhow::Result<Vec<UserView>> {
+    match request_text(common, &StorageCommand::Users { volume: name.to_owned() }, common.deadline(false))? {
+        Ok(json) => serde_json::from_str(&json).context("cannot decode shimaid's reply"),
+        Err(_) => anyhow::bail!("shimaid is older than this command; restart it"),
     }
 }
 

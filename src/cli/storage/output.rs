@@ -5,7 +5,7 @@ use unicode_width::UnicodeWidthStr;
 use crate::cluster::catalog::{PoolKind, format_interval, format_size, job_name};
 use crate::io::date::date;
 use crate::model::text::printable;
-use crate::watch::storage_view::{CopyView, PoolView, ScheduleView, SnapshotView, VolumeView};
+use crate::watch::storage_view::{CopyView, PoolView, ScheduleView, SnapshotView, UserKind, UserView, VolumeView};
 
 /// The cell of a value that does not exist.
 const NONE: &str = "-";
@@ -47,6 +47,7 @@ pub(super) fn volume(volume: &VolumeView) -> String {
     let optional = [
         ("primary", &volume.primary),
         ("uri", &volume.uri),
+        ("export", &volume.export),
         ("mount", &volume.mount),
         ("vip", &volume.vip),
         ("problem", &volume.problem),
@@ -60,9 +61,25 @@ pub(super) fn volume(volume: &VolumeView) -> String {
         table(["volume", &volume.name], rows.into_iter().map(|(name, value)| [name.to_owned(), value])),
         hosts(volume),
     ];
+    sections.extend(volume.users.as_deref().filter(|all| !all.is_empty()).map(users));
     sections.extend((!volume.snapshots.is_empty()).then(|| snapshots(&volume.snapshots)));
     sections.extend((!volume.schedules.is_empty()).then(|| schedules(&volume.schedules)));
     sections.join("\n\n")
+}
+
+fn users(users: &[UserView]) -> String {
+    let row = |user: &UserView| {
+        let kind = match user.kind {
+            UserKind::Resource => "resource",
+            UserKind::Client => "client",
+            UserKind::DisconnectedClient => "disconnected-client",
+            UserKind::Device => "device",
+            UserKind::Local => "local",
+            UserKind::Unknown => "unknown",
+        };
+        [kind.to_owned(), or_none(&user.node), user.description.clone()]
+    };
+    table(["KIND", "NODE", "USER"], users.iter().map(row))
 }
 
 fn hosts(volume: &VolumeView) -> String {

@@ -160,7 +160,7 @@ pub(super) async fn replacement_offers(
 }
 
 /// Runs `node evacuate`: plans every volume on trial, and then changes one after the other.
-pub(super) async fn evacuate(node: &Node, manager: &Arc<Manager>, old: &str, out: &ReplySink) -> Outcome {
+pub(super) async fn evacuate(node: &Arc<Node>, manager: &Arc<Manager>, old: &str, out: &ReplySink) -> Outcome {
     let since = Instant::now();
     let changes = loop {
         match plan_evacuations(manager, old).await {

@@ -14,6 +14,7 @@ mod copies;
 pub(super) mod probe;
 mod rebuild;
 pub(super) mod show;
+pub(super) mod users;
 mod volume;
 mod wait;
 
@@ -26,6 +27,7 @@ use super::server::ReplySink;
 use super::{cluster, member_calls, pools, schedules, snapshots};
 use crate::cluster::catalog::{self, CatalogError, Edit, StorageCommand};
 use crate::cluster::state::ClusterState;
+use crate::control::Response;
 use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 
@@ -41,7 +43,18 @@ pub(super) async fn perform(node: &Arc<Node>, json: &str, out: &Arc<ReplySink>) 
     }
     match command {
         StorageCommand::Pool(command) => pools::perform(node, command, out).await,
-        StorageCommand::Volume(command) => volume::perform(node, command, out).await,
+        StorageCommand::Volume(command) => volume::perform(node, command, false, out).await,
+        StorageCommand::Forced(command) => volume::perform(node, command, true, out).await,
+        StorageCommand::Users { volume } => {
+            show::send_json(&users::find(node, &volume).await, out).await;
+            Ok(())
+        }
+        StorageCommand::PrepareRestore { resource, is_forced, begins } => {
+            for warning in users::prepare_restore(node, &resource, is_forced, begins).await? {
+                out.send(Response::Text(warning)).await;
+            }
+            Ok(())
+        }
         StorageCommand::Snapshot(command) => snapshots::perform(node, command, out).await,
         StorageCommand::Schedule(command) => schedules::perform(node, command, out).await,
         StorageCommand::ResyncSnapshot { volume, has_finished } => {
@@ -80,6 +93,20 @@ pub(super) fn check_departure(state: &ClusterState, node: &str, is_forced: bool)
     Ok(notes)
 }
 
+/// Refuses `invalidate` on the only in-sync copy of a two-copy volume. The replica of a multi-copy volume checks that itself.
+pub(super) fn check_invalidate(node: &Node, name: &str) -> Result<(), CatalogError> {
+    let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return Ok(()) };
+    let Some(volume) = state.catalog().volumes.get(name).filter(|volume| !volume.is_multi_copy) else { return Ok(()) };
+    let own = node.name();
+    if volume.copies.keys().map(String::as_str).filter(|it| catalog::is_in_sync(&state, name, it)).ne([own]) {
+        return Ok(());
+    }
+    Err(CatalogError::new(format!(
+        "cannot invalidate {name}: {own} has the only copy that is in sync; to keep the other copy's older data instead, run \
+         `shimai primary --force {name}` on its node"
+    )))
+}
+
 fn unsupported() -> RequestError {
     CatalogError::usage("this version does not support the request").into()
 }
@@ -89,8 +116,10 @@ pub(super) fn serve_call(node: &Arc<Node>, call: MemberCall) -> Option<MemberCal
     let node = Arc::clone(node);
     if let Some(name) = member_calls::parse::<String>(&call.body, probe::STATUS_TOPIC) {
         tokio::spawn(async move { member_calls::reply(call, Ok(probe::local_status(&node, &name).await)) });
-    } else if let Some(name) = member_calls::parse::<String>(&call.body, probe::USERS_TOPIC) {
-        tokio::spawn(async move { member_calls::reply(call, Ok(probe::local_users(&node, &name).await)) });
+    } else if let Some(name) = member_calls::parse::<String>(&call.body, users::TOPIC) {
+        tokio::spawn(async move {
+            member_calls::reply(call, users::local(&node, &name).await.map_err(|error| error.message))
+        });
     } else if let Some(needs) = member_calls::parse::<probe::Needs>(&call.body, probe::HOST_TOPIC) {
         tokio::spawn(async move { member_calls::reply(call, probe::local_host(node, needs).await) });
     } else if let Some(name) = member_calls::parse::<String>(&call.body, adopt::TOPIC) {

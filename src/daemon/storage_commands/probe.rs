@@ -1,4 +1,4 @@
-//! What a command asks the nodes about a volume: whether they can take it, whether it is in use, and how far they are.
+//! What a command asks the nodes about a volume: whether they can take it, and how far they are.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -11,17 +11,15 @@ use nix::sys::socket::SockaddrStorage;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use crate::cluster::catalog::{self, CatalogError, MountState, NodeOffer, NodeOffers, PoolKind, Volume};
+use crate::cluster::catalog::{self, CatalogError, NodeOffer, NodeOffers, PoolKind, Volume};
 use crate::cluster::state::{ClusterState, MemberKind};
 use crate::config::Resource;
 use crate::daemon::node::Node;
 use crate::daemon::{devices, member_calls, pools, volumes};
-use crate::manager::agents::{mount_users, mounted_at};
-use crate::manager::{Device, Manager};
+use crate::manager::Manager;
 use crate::model::state::{ConnectionState, Role};
 
 pub(super) const STATUS_TOPIC: &str = "volume-status";
-pub(super) const USERS_TOPIC: &str = "volume-users";
 pub(super) const HOST_TOPIC: &str = "volume-host";
 
 /// The timeout of a question for which the node reads files.
@@ -74,57 +72,6 @@ pub(super) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
         probe.uris = status.volumes.into_iter().flat_map(|volume| volume.nbd).collect();
     }
     probe
-}
-
-/// What uses a volume on one node, apart from the cluster's own mount.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Users {
-    /// The processes in the mounted file system.
-    processes: Vec<String>,
-    has_device: bool,
-    has_client: bool,
-}
-
-/// Fails if a process, a block device or an NBD client uses the volume on a node.
-pub(super) async fn check_unused(manager: &Manager, node: &str, name: &str) -> Result<(), CatalogError> {
-    let users: Users = member_calls::ask(manager, node, USERS_TOPIC, &name, CALL_TIMEOUT).await.map_err(|why| {
-        CatalogError::new(format!("cannot ask {node} whether {name} is in use: {why}")).next("node list")
-    })?;
-    let processes = users.processes.join(", ");
-    Err(CatalogError::new(match users {
-        _ if !processes.is_empty() => format!("{name} is in use on {node} by {processes}; stop those processes first"),
-        Users { has_device: true, .. } => {
-            format!("{name} is in use on {node} as a block device; run `shimai detach-device {name}` there first")
-        }
-        Users { has_client: true, .. } => {
-            format!("{name} is in use on {node} by an NBD client; disconnect the client first")
-        }
-        _ => return Ok(()),
-    }))
-}
-
-pub(super) async fn local_users(node: &Node, name: &str) -> Users {
-    let Some(running) = node.find(name) else { return Users::default() };
-    let is_open = running.status().await.is_ok_and(|status| status.volumes.iter().any(|volume| volume.open));
-    let state = node.try_manager().map(|manager| manager.consensus().latest());
-    let mount = state.as_ref().and_then(|state| state.catalog().volumes.get(name)?.mount.as_ref());
-    // The device for mkfs is the cluster's own.
-    if mount.is_some_and(|mount| mount.state == MountState::Unformatted) {
-        return Users::default();
-    }
-    let (run_dir, name) =
-        (std::path::absolute(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned()), name.to_owned());
-    let inspect = move || {
-        let mounted = mounted_at(&run_dir, &name);
-        Users {
-            has_device: !Device::volumes(&run_dir, &name).is_empty(),
-            // The connections of the mount cannot be distinguished from those of other clients.
-            has_client: is_open && mounted.is_none(),
-            processes: mounted.map(|(_, directory)| mount_users(&directory)).unwrap_or_default(),
-        }
-    };
-    tokio::task::spawn_blocking(inspect).await.unwrap_or_default()
 }
 
 /// What a new volume needs on a node.

@@ -31,7 +31,12 @@ pub(super) async fn send(manager: &Arc<Manager>, asks_nodes: bool, out: &ReplySi
         view.volumes = volumes.join_all().await;
         view.volumes.sort_by(|a, b| a.name.cmp(&b.name));
     }
-    let json = serde_json::to_string(&view).expect("all keys are text");
+    send_json(&view, out).await;
+}
+
+/// Sends a value as JSON, in several parts if it is large.
+pub(super) async fn send_json(value: &(impl serde::Serialize + Sync), out: &ReplySink) {
+    let json = serde_json::to_string(value).expect("all keys are text");
     for part in parts(&json, PART_BYTES_MAX) {
         out.send(Response::Text(part.to_owned())).await;
     }

@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::time::{Instant, sleep};
 
 use super::probe::{self, Needs};
+use super::users::{self, Action};
 use super::wait::{Waiter, has_reached};
 use super::{adopt, copies, unsupported};
 use crate::cluster::catalog::{
@@ -25,14 +23,15 @@ use crate::daemon::server::ReplySink;
 use crate::daemon::volumes::definition;
 use crate::manager::Manager;
 
-/// How long `volume delete` waits for a client that has just disconnected to be gone.
-const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
 /// The lines that a command prints.
 pub(super) type Outcome = Result<Vec<String>, RequestError>;
 
-pub(super) async fn perform(node: &Arc<Node>, command: VolumeCommand, out: &ReplySink) -> Result<(), RequestError> {
+pub(super) async fn perform(
+    node: &Arc<Node>,
+    command: VolumeCommand,
+    is_forced: bool,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
     let manager = cluster::manager(node).await?;
     let state = match command {
         VolumeCommand::Dump { .. } => manager.consensus().latest(),
@@ -50,9 +49,9 @@ pub(super) async fn perform(node: &Arc<Node>, command: VolumeCommand, out: &Repl
         }
         VolumeCommand::Set { name, options } => run(name).set(options).await?,
         VolumeCommand::Grow { name, size } => run(name).grow(*size).await?,
-        VolumeCommand::Delete { name, keeps_disks } => run(name).delete(*keeps_disks).await?,
+        VolumeCommand::Delete { name, keeps_disks } => run(name).delete(*keeps_disks, is_forced).await?,
         VolumeCommand::ReplaceDisk { name, node, pool } => run(name).replace_disk(node, pool.as_deref()).await?,
-        VolumeCommand::Rollback { name, snapshot } => run(name).roll_back(snapshot).await?,
+        VolumeCommand::Rollback { name, snapshot } => run(name).roll_back(snapshot, is_forced).await?,
         VolumeCommand::AddCopy { name, copy } => run(name).add_copy(copy).await?,
         VolumeCommand::RemoveCopy { name, node } => run(name).remove_copy(node).await?,
         VolumeCommand::MoveSite { name, node } => run(name).move_site(node).await?,
@@ -126,6 +125,9 @@ impl Run<'_> {
         let offers = probe::offers(&self.manager, before, Some(&Needs::of(name, &volume)), pool_on).await;
         let plan = |edit: &mut Edit<'_>| {
             let volume = checked(edit)?;
+            if volume.allows_network_writes {
+                edit.require_safety_level();
+            }
             let id = catalog::plan_create(edit, request, origin, volume, &offers)?;
             Ok((id, resync_targets(edit.volume(name)?)))
         };
@@ -201,6 +203,9 @@ impl Run<'_> {
                 catalog::check_quorum_options(name, volume, &sites)?;
             }
             let rebuilds = volume.rebuild_after_seconds.is_some();
+            if volume.allows_network_writes {
+                edit.require_safety_level();
+            }
             if rebuilds {
                 edit.require_copies_level();
             }
@@ -237,11 +242,21 @@ impl Run<'_> {
         Ok(lines)
     }
 
-    async fn roll_back(&self, snapshot: &str) -> Outcome {
+    async fn roll_back(&self, snapshot: &str, is_forced: bool) -> Outcome {
         let (name, before) = (self.waiter.name, &self.waiter.before);
         let offers = self.offers_for_copies(true).await?;
+        // The operator should not stop the users for a rollback that cannot work.
+        let trial = catalog::plan_rollback(
+            &mut Edit::new(&self.manager.consensus().latest(), Timestamp::default(), 0),
+            name,
+            snapshot,
+            &offers,
+        );
+        trial.err().filter(|error| !error.is_transient).map_or(Ok(()), Err)?;
+        self.check_users(Action::Rollback, is_forced).await?;
         let plan = |edit: &mut Edit<'_>| {
-            let (id, saved_as) = catalog::plan_rollback(edit, name, snapshot, &offers)?;
+            let (id, saved_as) =
+                self.plan_checked(edit, is_forced, |edit| catalog::plan_rollback(edit, name, snapshot, &offers))?;
             Ok((id, saved_as, resync_targets(edit.volume(name)?)))
         };
         let (id, saved_as, targets) = self.manager.update_catalog(plan).await?;
@@ -279,17 +294,14 @@ impl Run<'_> {
         Ok(lines)
     }
 
-    async fn delete(&self, keeps_disks: bool) -> Outcome {
+    async fn delete(&self, keeps_disks: bool, is_forced: bool) -> Outcome {
         let (name, before) = (self.waiter.name, &self.waiter.before);
         // A cluster resource that depends on the volume is a better explanation than its processes.
         catalog::plan_delete(&mut Edit::new(before, Timestamp::default(), 0), name, keeps_disks)?;
         let volume = before.catalog().volume(name)?;
-        for (node, _) in volume.hosts().filter(|(node, _)| catalog::is_online(before, node)) {
-            self.check_unused(node).await?;
-        }
-        let plan = |edit: &mut Edit<'_>| match edit.volume(name)?.id == volume.id {
-            true => catalog::plan_delete(edit, name, keeps_disks),
-            false => Err(CatalogError::new(format!("the volume {name} was deleted in the meantime"))),
+        self.check_users(Action::Delete, is_forced).await?;
+        let plan = |edit: &mut Edit<'_>| {
+            self.plan_checked(edit, is_forced, |edit| catalog::plan_delete(edit, name, keeps_disks))
         };
         if let Some(id) = self.manager.update_catalog(plan).await? {
             self.finish(id, &OperationKind::Delete { keeps_disks }).await?;
@@ -304,14 +316,30 @@ impl Run<'_> {
         Ok(lines)
     }
 
-    async fn check_unused(&self, node: &str) -> Result<(), CatalogError> {
-        let deadline = Instant::now() + DISCONNECT_TIMEOUT;
-        loop {
-            match probe::check_unused(&self.manager, node, self.waiter.name).await {
-                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-                result => return result,
-            }
+    /// Refuses the command while the volume has users, or warns about them if it is forced.
+    async fn check_users(&self, action: Action, is_forced: bool) -> Result<(), CatalogError> {
+        for warning in users::check(self.waiter.node, self.waiter.name, action, is_forced).await? {
+            self.waiter.out.send(Response::Text(warning)).await;
         }
+        Ok(())
+    }
+
+    /// Plans a delete or a rollback of the volume whose users were checked. Unless it is forced, a later client undoes it.
+    fn plan_checked<T>(
+        &self,
+        edit: &mut Edit<'_>,
+        is_forced: bool,
+        plan: impl FnOnce(&mut Edit<'_>) -> Result<T, CatalogError>,
+    ) -> Result<T, CatalogError> {
+        let name = self.waiter.name;
+        if edit.volume(name)?.id != self.waiter.before.catalog().volume(name)?.id {
+            return Err(CatalogError::new(format!("the volume {name} was deleted in the meantime")));
+        }
+        let (planned, needs_no_clients) = (plan(edit)?, !is_forced && edit.has_safety_level());
+        if let Some(operation) = edit.catalog.volumes.get_mut(name).and_then(|volume| volume.operation.as_mut()) {
+            operation.needs_no_clients = needs_no_clients;
+        }
+        Ok(planned)
     }
 
     /// Asks the nodes of the copies for the room in their pools. With `needs_new_disks`, an adopted copy needs room in the volume's pool.
@@ -350,6 +378,10 @@ impl Run<'_> {
         let uris = probe::probe(&self.manager, primary, name).await.map(|probe| probe.uris).unwrap_or_default();
         let mut lines: Vec<String> = uris.iter().map(|uri| format!("served by {primary} at {uri}")).collect();
         lines.extend(volume.mount.as_ref().map(|mount| format!("mounted on {primary} at {}", mount.directory)));
+        let is_read_only = !catalog::VolumeMounts::of(state).protected_volumes(state, name).is_empty();
+        if is_read_only && uris.iter().any(|uri| !uri.starts_with("nbd+unix:")) {
+            lines.push(format!("network clients can only read {name} while the cluster mounts it"));
+        }
         lines.extend(volume.vip.as_ref().map(|vip| format!("the address {vip} is on {primary}")));
         lines
     }

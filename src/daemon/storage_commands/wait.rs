@@ -48,7 +48,7 @@ fn pending<'a>(activity: String, nodes: impl IntoIterator<Item = &'a String>, is
 
 /// Waits on behalf of one command on one volume.
 pub(super) struct Waiter<'a> {
-    pub(super) node: &'a Node,
+    pub(super) node: &'a Arc<Node>,
     pub(super) out: &'a ReplySink,
     pub(super) name: &'a str,
     /// The state before the command. Failures that it has already are not the command's.
@@ -83,7 +83,8 @@ impl Waiter<'_> {
             let Some(operation) = volume.operation.as_ref().filter(|operation| operation.id == id) else {
                 return Ok(None);
             };
-            if operation.has_reached(Stage::Prepared) {
+            // A failed stop undoes an operation that replaces the data.
+            if operation.has_reached(Stage::Prepared) && !kind.replaces_data() {
                 self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote"))?;
             }
             operation_progress(name, operation)

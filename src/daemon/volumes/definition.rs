@@ -31,6 +31,9 @@ const FORBIDDEN: [(&str, &str); 4] = [
 /// The option of the catalog itself that `.res` files do not have.
 const REBUILD_AFTER: &str = "rebuild-after";
 
+/// The option of the catalog that lets network clients write to a volume that the cluster mounts.
+const NETWORK_WRITES: &str = "allow-network-writes";
+
 /// Returns the `.res` text of a volume that has copies.
 pub(in crate::daemon) fn render(state: &ClusterState, name: &str, volume: &Volume) -> String {
     let is_ipv6 = common_family(state, volume.hosts().map(|(node, copy)| (node, copy.address))) == Some(true);
@@ -153,6 +156,13 @@ pub(in crate::daemon) fn apply_options(volume: &mut Volume, options: &[(String, 
             volume.rebuild_after_seconds = seconds.map_err(|why| CatalogError::usage([name, why].join(": ")))?;
             continue;
         }
+        if name == NETWORK_WRITES {
+            if !["yes", "no", ""].contains(&value.as_str()) {
+                return Err(CatalogError::usage(format!("the option {name} must be yes or no, not {value:?}")));
+            }
+            volume.allows_network_writes = value == "yes";
+            continue;
+        }
         let spec = find_option(name)?;
         let key = format!("{}.{}", spec.section.keyword(), spec.name);
         if !value.is_empty() {
@@ -175,7 +185,7 @@ pub(in crate::daemon) fn apply_options(volume: &mut Volume, options: &[(String, 
 fn find_option(name: &str) -> Result<&'static OptionSpec, CatalogError> {
     SECTIONS.into_iter().find_map(|section| options::find(section, name)).ok_or_else(|| {
         let known = SECTIONS.into_iter().flat_map(options::section).filter(|spec| spec.effect).map(|spec| spec.name);
-        CatalogError::usage(match nearest(name, known.chain([REBUILD_AFTER])) {
+        CatalogError::usage(match nearest(name, known.chain([REBUILD_AFTER, NETWORK_WRITES])) {
             _ if name == "copies" => {
                 "there is no volume option \"copies\"; use volume create --copies, volume add-copy or volume remove-copy".to_owned()
             }
@@ -382,6 +392,7 @@ mod tests {
             ("allow-two-primaries", "yes", "only one writer"),
             ("quorum", "majority", "a two-copy volume cannot"),
             ("rebuild-after", "10", "with the unit"),
+            ("allow-network-writes", "maybe", "yes or no"),
             ("tcp-cork", "no", "no effect"),
             ("tls", "maybe", "maybe"),
             ("verify-alg", "rot13", "rot13"),

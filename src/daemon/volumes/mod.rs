@@ -8,6 +8,7 @@
 //! Every step can be repeated, so the daemon can be killed anywhere. Not here: which step is due (`cluster::catalog`),
 //! and the commands (`storage_commands`).
 
+pub(super) mod clients;
 pub(super) mod definition;
 mod file_system;
 mod files;
@@ -35,6 +36,7 @@ pub(super) struct LocalVolumes {
     last_starts: Mutex<BTreeMap<String, Option<DiskId>>>,
     /// Serializes the work on each volume's disks. That work blocks, so it can outlive the manager that began it.
     disk_locks: ResourceLocks,
+    clients: clients::Registries,
 }
 
 /// Returns the last error of a step that this node is retrying.

@@ -83,7 +83,12 @@ pub(super) async fn perform(
             }
         }
         Step::RemoveDisk { disk } => remove(task, state, disk).await?,
-        Step::ConfirmStopped { .. } => confirm_stopped(&task.node, state, &task.name).await?,
+        Step::ConfirmStopped { .. } => {
+            confirm_stopped(&task.node, state, &task.name).await?;
+            // The commit must know every client that the stop has disconnected.
+            let manager = task.manager()?;
+            super::clients::record(&task.node, &manager).await.map_err(|error| error.to_string())?;
+        }
         Step::Resize { size } => resize(&task.node, state, &task.name, size).await?,
         Step::Format { fs } => file_system::format(task, &fs).await?,
         Step::GrowFileSystem { size } => file_system::grow(task, state, size).await?,

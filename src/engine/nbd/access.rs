@@ -1,4 +1,4 @@
-//! Access control for NBD clients on TCP: TLS, and the names that client certificates must have.
+//! Access control for NBD clients: TLS, the names that client certificates must have, and the cluster's rules.
 //!
 //! Invariants: rules apply to volumes and not to export names, so an alias cannot bypass them. Once there is any rule,
 //! everything not allowed is refused, so a misspelt resource name grants no access.
@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::sync::watch;
 
 use super::client::OpenExport;
-use super::exports::Exports;
+use super::exports::{EXCLUSIVE, Exports, is_device_name};
 use crate::engine::tls_session::is_valid_for;
 use crate::nbd::{Export, ExportLookup, Tls};
 
@@ -63,11 +63,28 @@ impl FromStr for AllowedClient {
     }
 }
 
+/// Where a client connects from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::engine) enum Origin {
+    /// TCP or vsock.
+    Network,
+    /// The unix socket, with the client's process id if that is known.
+    Local(Option<u32>),
+}
+
+impl Origin {
+    /// Whether the client of this export serves a local block device: the daemon for the kernel's NBD driver, or nbdfuse.
+    pub(super) fn is_device(self, export: &str) -> bool {
+        matches!(self, Self::Local(process) if process == Some(std::process::id()) || is_device_name(export))
+    }
+}
+
 /// The exports as one client sees them, filtered by the access rules and its certificate.
 pub(in crate::engine) struct FilteredExports<'a> {
     pub(in crate::engine) exports: &'a Exports<'a>,
     pub(in crate::engine) allowed: &'a [AllowedClient],
     pub(in crate::engine) certificate: Option<&'a CertificateDer<'static>>,
+    pub(in crate::engine) origin: Origin,
 }
 
 impl ExportLookup for FilteredExports<'_> {
@@ -77,6 +94,12 @@ impl ExportLookup for FilteredExports<'_> {
 
     fn find(&self, name: &str) -> Option<Export> {
         let mut export = self.exports.find(name)?;
+        if let Some(OpenExport::Volume(volume)) = self.exports.resolve(name) {
+            if self.origin == Origin::Network && name.ends_with(EXCLUSIVE) {
+                return None;
+            }
+            self.apply_cluster_rules(&mut export, volume);
+        }
         if !self.may_open(&export) {
             export.refusal =
                 Some(format!("no name in your certificate is permitted by --nbd-allow for {}", export.name));
@@ -86,6 +109,19 @@ impl ExportLookup for FilteredExports<'_> {
 }
 
 impl FilteredExports<'_> {
+    fn apply_cluster_rules(&self, export: &mut Export, volume: usize) {
+        let name = &self.exports.settings.name;
+        if self.origin == Origin::Network && self.exports.is_mounted(volume) {
+            export.read_only = true;
+            export.description = format!("{}, read-only because the cluster mounts it", export.description);
+        }
+        if let Some(command) =
+            self.exports.registry.rules().pending_command.filter(|_| !self.origin.is_device(&export.name))
+        {
+            export.refusal = Some(format!("{name} is busy with `shimai {command}`; try again when that has finished"));
+        }
+    }
+
     fn may_open(&self, export: &Export) -> bool {
         let settings = self.exports.settings;
         let volume = self.exports.resolve(&export.name).map(|open| match open {

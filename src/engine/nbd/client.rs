@@ -11,10 +11,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use nix::sys::socket::{getsockopt, sockopt};
 use rustls::ServerConnection;
 
-use super::access::{FilteredExports, NbdTls};
-use super::exports::{Exports, GROWABLE};
+use super::access::{FilteredExports, NbdTls, Origin};
+use super::exports::{EXCLUSIVE, Exports, GROWABLE};
+use super::registry::{ClientIdentity, ClientRegistry};
 use crate::engine::framing::Framing;
 use crate::engine::inbox::Inbox;
 use crate::engine::shared_port::Negotiated;
@@ -26,6 +28,7 @@ use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::Ring;
 use crate::model::ids::RequestId;
+use crate::model::text::single_line;
 use crate::model::time::{Instant, earlier};
 use crate::model::units::SECTOR_BYTES;
 use crate::nbd::session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls};
@@ -35,6 +38,9 @@ use crate::replica::action::Closing;
 
 /// The amount of unsent replies above which a client's requests are no longer read: several times a socket's buffer.
 const REPLY_BYTES_MAX: usize = 8 << 20;
+
+/// The number of characters of a client's name that are registered. The client chooses it, and it is stored in the cluster log.
+const NAME_CHARACTERS_MAX: usize = 128;
 
 /// The timeout for a client to open an export.
 pub(in crate::engine) const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,6 +62,11 @@ pub(in crate::engine) struct NbdClient {
     pub(in crate::engine) id: u64,
     /// The client's host, if it connected over TCP or vsock.
     pub(in crate::engine) host: Option<String>,
+    origin: Origin,
+    /// Whether the client is registered as a local block device.
+    is_device: bool,
+    /// Whether the client has ended the connection by itself, and is not expected to reconnect.
+    has_left: bool,
     pub(in crate::engine) stream: Stream,
     session: Session,
     /// The TLS settings of the listener that accepted the client.
@@ -100,9 +111,15 @@ impl NbdClient {
         now: Instant,
     ) -> Self {
         let offer = NbdTls::offer(tls.as_ref());
+        let process =
+            || u32::try_from(getsockopt(&socket, sockopt::PeerCredentials).ok()?.pid()).ok().filter(|id| *id > 0);
+        let origin = if host.is_some() { Origin::Network } else { Origin::Local(process()) };
         Self {
             id,
             host,
+            origin,
+            is_device: false,
+            has_left: false,
             stream: Stream::new(socket, Inbox::small(pool, Framing::Opaque)),
             session: Session::with_tls(session_limits(limits), offer),
             tls,
@@ -179,7 +196,11 @@ impl NbdClient {
         match result {
             Ok(()) => {}
             // The client may have closed only its sending side, and still expect replies. If not, a send will fail.
-            Err(ReceiveEnd::Closed) => self.is_closing = true,
+            Err(ReceiveEnd::Closed) => {
+                // A client gives a name because it reconnects, and a proxy may have closed its connection.
+                self.has_left |= !self.is_closing && self.name().is_none();
+                self.is_closing = true;
+            }
             Err(error @ ReceiveEnd::Tls(_)) => self.close_for(&error.to_string()),
             Err(ReceiveEnd::Socket(error)) => self.on_socket_error(&error.to_string(), now, ring),
         }
@@ -196,7 +217,7 @@ impl NbdClient {
             self.session.extend_export(exports.resource.device_sectors(volume) * SECTOR_BYTES);
         }
         let certificate = self.stream.tls_session().and_then(TlsSession::certificate);
-        self.session.handle(&FilteredExports { exports, allowed, certificate }, outputs);
+        self.session.handle(&FilteredExports { exports, allowed, certificate, origin: self.origin }, outputs);
         self.is_stalled = self.session.wants_pause();
         // The next byte starts a new request, so the inbox can align payloads from here on.
         if self.stream.inbox.framing() == Framing::Opaque
@@ -210,6 +231,43 @@ impl NbdClient {
                 Framing::Nbd
             });
         }
+    }
+
+    /// Registers a client that has just opened `export`, if that is a volume. Returns whether it excludes all other clients.
+    pub(super) fn register(&mut self, export: &str, registry: &ClientRegistry) -> bool {
+        if !matches!(self.open, Some(OpenExport::Volume(_))) {
+            return false;
+        }
+        self.is_device = self.origin.is_device(export);
+        if self.is_device {
+            registry.count_device(1);
+            return false;
+        }
+        let name = self.name().map(|name| single_line(name).chars().take(NAME_CHARACTERS_MAX).collect());
+        let process = if let Origin::Local(process) = self.origin { process } else { None };
+        let is_exclusive = export.ends_with(EXCLUSIVE);
+        registry.on_opened(self.id, ClientIdentity { name, host: self.host.clone(), process }, is_exclusive);
+        is_exclusive
+    }
+
+    /// Removes the client from the registry. It can be repeated.
+    pub(super) fn unregister(&mut self, registry: &ClientRegistry) {
+        if std::mem::take(&mut self.is_device) {
+            registry.count_device(-1);
+        }
+        registry.on_closed(self.id, self.has_left);
+    }
+
+    /// Whether the client has left and all its commands have completed, although its socket may still be open.
+    pub(super) fn is_gone(&self) -> bool {
+        self.has_left && self.session.in_flight() == 0
+    }
+
+    /// Whether a command writes over the network to a volume that the cluster has mounted since the client opened it.
+    pub(super) fn writes_below_mount(&self, command: &CommandKind, exports: &Exports<'_>) -> bool {
+        self.origin == Origin::Network
+            && matches!(command, CommandKind::Write { .. } | CommandKind::Trim { .. } | CommandKind::WriteZeroes { .. })
+            && matches!(self.open, Some(OpenExport::Volume(volume)) if exports.is_mounted(volume))
     }
 
     /// Shortens a read of a growable export that crosses the end of the volume. The page cache reads ahead, and in whole pages.
@@ -268,6 +326,7 @@ impl NbdClient {
     /// Stops accepting input. Pending replies are still sent if the client may be reading.
     pub(in crate::engine) fn close(&mut self, reason: &CloseReason) {
         self.has_sent_disconnect = reason.is_orderly();
+        self.has_left = reason.is_orderly();
         match reason.is_silent_refusal() {
             true => tracing::info!(client = self.id, %reason, "closed a client's connection"),
             false => tracing::debug!(client = self.id, %reason, "closed a client's connection"),

@@ -3,6 +3,8 @@
 //! Under the cluster manager, either name may end with `@TENURE`. Such a name is valid only during that tenure. So a
 //! client with a cache that reconnects by it cannot write stale pages over data that another node has served in
 //! between. `resource@NAME`, where the name starts with a letter, is a snapshot.
+//!
+//! `resource/id=ID` is valid on every node, until a rollback, a restore or a new volume of that name replaces the contents.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +18,7 @@ use crate::replica::Resource;
 use crate::replica::settings::Settings;
 
 use super::client::OpenExport;
+use super::registry::ClientRegistry;
 use super::snapshot_reader::SnapshotExport;
 use crate::engine::disk::local::LocalDisks;
 use crate::engine::resource::Images;
@@ -27,6 +30,9 @@ const UNDO_SUFFIX: &str = "before-split-brain";
 /// the size of its file; a loop device on that file limits access to the real size.
 pub(in crate::engine) const GROWABLE: &str = "/growable";
 
+/// The suffix of a volume's name with which `restore` disconnects all other clients, and keeps new ones out while it writes.
+pub(crate) const EXCLUSIVE: &str = "/exclusive";
+
 /// The largest size of a volume in DRBD, 1 PiB.
 const GROWABLE_BYTES: u64 = 1 << 50;
 
@@ -35,6 +41,7 @@ pub(in crate::engine) struct Exports<'a> {
     pub(in crate::engine) settings: &'a Settings,
     pub(in crate::engine) resource: &'a Resource,
     pub(in crate::engine) disks: &'a LocalDisks,
+    pub(in crate::engine) registry: &'a ClientRegistry,
     /// The volumes whose undo snapshot is exported.
     pub(in crate::engine) exported_undo: &'a BTreeSet<usize>,
     pub(in crate::engine) snapshots: &'a [SnapshotExport],
@@ -80,7 +87,7 @@ impl Exports<'_> {
         let bytes = self.resource.device_sectors(volume) * SECTOR_BYTES;
         let number = self.settings.volumes.get(volume).map_or(0, |volume| volume.number.0);
         Export {
-            refusal: self.refusal(bytes, split_tenure(&name).1),
+            refusal: self.refusal(bytes, &name),
             description: format!("volume {number} of {}", self.settings.name),
             bytes: if name.ends_with(GROWABLE) { bytes.max(GROWABLE_BYTES) } else { bytes },
             name,
@@ -94,6 +101,11 @@ impl Exports<'_> {
             multi_conn: true,
             contexts: Context::ALL.into_iter().chain(bitmaps(self.resource.checkpoints(volume).keys())).collect(),
         }
+    }
+
+    /// Whether network clients must not write to the volume with this index, because the cluster mounts it.
+    pub(super) fn is_mounted(&self, volume: usize) -> bool {
+        self.settings.volumes.get(volume).is_some_and(|volume| self.registry.is_mounted(volume.number.0))
     }
 
     /// Whether `allow-two-primaries` is set. If so, sub-sector writes are unsafe, because the peer might write the same
@@ -149,8 +161,8 @@ impl Exports<'_> {
         }
     }
 
-    fn refusal(&self, bytes: u64, tenure: Option<u64>) -> Option<String> {
-        let name = &self.settings.name;
+    fn refusal(&self, bytes: u64, export: &str) -> Option<String> {
+        let (name, VolumeName { tenure, contents_id, .. }) = (&self.settings.name, VolumeName::parse(export));
         if self.resource.role() != Role::Primary {
             return Some(not_primary_message(&self.resource.status(self.now)));
         }
@@ -159,6 +171,18 @@ impl Exports<'_> {
                 "{name} is no longer served in tenure {requested}: another node may have written since, so drop cached \
                  data and mount it again"
             ));
+        }
+        if contents_id.is_some() && contents_id != self.registry.rules().contents_id {
+            return Some(format!(
+                "{name} does not have the contents with this id: it may have been rolled back, restored or created again, so \
+                 drop cached data and use the export that `shimai volume show {name}` prints"
+            ));
+        }
+        if self.registry.has_exclusive_client() {
+            return Some(format!("{name} is being restored; try again when that has finished"));
+        }
+        if export.ends_with(EXCLUSIVE) && self.registry.has_device() {
+            return Some(format!("{name} is in use as a block device; unmount and detach it first"));
         }
         (bytes == 0).then(|| format!("{name} has no disk here, and its size is not known"))
     }
@@ -207,16 +231,36 @@ pub(in crate::engine) fn undo_names(settings: &Settings, shown: &BTreeSet<usize>
 
 /// Returns the index of the volume that an export name refers to. The empty name means the first volume.
 fn volume_named(settings: &Settings, name: &str) -> Option<usize> {
-    let (name, _) = split_tenure(name);
+    let name = VolumeName::parse(name).plain;
     if name.is_empty() {
         return (!settings.volumes.is_empty()).then_some(0);
     }
     export_names(settings).into_iter().find(|(known, _)| known == name).map(|(_, volume)| volume)
 }
 
-/// Splits an export name into the plain name and its `@TENURE` number, if it has one.
-fn split_tenure(name: &str) -> (&str, Option<u64>) {
-    let name = name.strip_suffix(GROWABLE).unwrap_or(name);
-    let split = name.rsplit_once('@').and_then(|(plain, tenure)| Some((plain, Some(tenure.parse().ok()?))));
-    split.unwrap_or((name, None))
+/// Whether an export name has a form that the agents use for block devices.
+pub(super) fn is_device_name(name: &str) -> bool {
+    name.ends_with(GROWABLE) || VolumeName::parse(name).tenure.is_some()
+}
+
+/// The parts of a volume's export name: `PLAIN[@TENURE][/id=ID][/growable|/exclusive]`.
+struct VolumeName<'a> {
+    plain: &'a str,
+    tenure: Option<u64>,
+    contents_id: Option<u64>,
+}
+
+impl<'a> VolumeName<'a> {
+    /// A malformed number stays in the plain name, which then matches no volume.
+    fn parse(name: &'a str) -> Self {
+        let split = |name: &'a str, separator: &str, radix| {
+            let parts = name.rsplit_once(separator);
+            let parts = parts.and_then(|(rest, number)| Some((rest, Some(u64::from_str_radix(number, radix).ok()?))));
+            parts.unwrap_or((name, None))
+        };
+        let name = name.strip_suffix(GROWABLE).or_else(|| name.strip_suffix(EXCLUSIVE)).unwrap_or(name);
+        let (name, contents_id) = split(name, "/id=", 16);
+        let (plain, tenure) = split(name, "@", 10);
+        Self { plain, tenure, contents_id }
+    }
 }

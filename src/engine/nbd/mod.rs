@@ -5,6 +5,7 @@ pub(super) mod block_status;
 pub(super) mod client;
 pub(super) mod clients;
 pub(super) mod exports;
+pub(super) mod registry;
 pub(super) mod server;
 pub(super) mod snapshot_reader;
 pub(super) mod unaligned;

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use super::block_status::{BlockStatusQueue, PendingQuery};
 use super::client::{NbdClient, OpenExport, request_id, split_request_id};
 use super::clients::NbdClients;
 use super::exports::Exports;
+use super::registry::ClientRegistry;
 use super::unaligned::{UnalignedWork, WriteSerializer, align};
 use super::zeroing::ZeroingQueue;
 use crate::engine::handle::EngineError;
@@ -113,6 +115,7 @@ pub(in crate::engine) struct NbdServer {
     listeners: Vec<NbdListener>,
     /// The daemon's port for all resources. Its clients arrive through [`Self::adopt_client`].
     pub(in crate::engine) shared_port: Option<SocketAddr>,
+    pub(in crate::engine) registry: Arc<ClientRegistry>,
     tls: Option<NbdTls>,
     is_accepting: bool,
     next_client: u64,
@@ -131,6 +134,12 @@ pub(in crate::engine) struct NbdServer {
     /// An empty vector, kept to reuse its allocation.
     pieces: Vec<Bytes>,
     outputs: Vec<Output>,
+}
+
+impl Drop for NbdServer {
+    fn drop(&mut self) {
+        self.registry.on_server_ended();
+    }
 }
 
 impl NbdServer {
@@ -156,6 +165,7 @@ impl NbdServer {
             pool,
             listeners,
             shared_port: None,
+            registry: Arc::default(),
             tls,
             is_accepting: true,
             next_client: 0,
@@ -218,7 +228,7 @@ impl NbdServer {
                 None
             }
             NbdListen::Vsock(_) => listeners::vsock_peer(&socket).map(|context| format!("context {context}")),
-            NbdListen::Tcp(_) => prepare_tcp(&socket),
+            NbdListen::Tcp(_) => Some(prepare_tcp(&socket)),
         };
         if let Some(mut client) = self.admit(socket, host, tls, now, ring) {
             client.send_greeting();
@@ -237,7 +247,7 @@ impl NbdServer {
         if !self.is_accepting {
             return;
         }
-        let host = prepare_tcp(&socket);
+        let host = Some(prepare_tcp(&socket));
         if let Some(mut client) = self.admit(socket, host, self.tls.clone(), exports.now, ring) {
             client.resume(negotiated, &self.clients.limits, exports);
             self.clients.insert(client);
@@ -264,6 +274,7 @@ impl NbdServer {
             (open @ Some(OpenExport::Volume(volume)), None) if self.is_accepting => {
                 self.next_client += 1;
                 if self.ublk.insert(self.next_client, volume, attachment, ring) {
+                    self.registry.count_device(1);
                     events.extend(update_open_count(&mut self.open_counts, open, 1));
                 }
             }
@@ -332,6 +343,9 @@ impl NbdServer {
         let Some(client) = self.clients.mark_for_service(id) else { return };
         let result = take(&mut client.stream, &mut self.pieces);
         client.on_received(self.pieces.drain(..), result, now, ring);
+        if client.is_gone() {
+            client.unregister(&self.registry);
+        }
     }
 
     pub(in crate::engine) fn on_sent(&mut self, id: u64, completion: &Completion, now: Instant, ring: &mut Ring) {
@@ -347,7 +361,7 @@ impl NbdServer {
         let Self {
             clients, open_counts, zeroing, serializers, status, image_commands, snapshot_commands, outputs, ..
         } = self;
-        let mut successors = Vec::new();
+        let (mut successors, mut exclusive) = (Vec::new(), None);
         clients.step(|client| {
             client.step(exports, outputs);
             for output in outputs.drain(..) {
@@ -358,6 +372,13 @@ impl NbdServer {
                     Output::Opened(export) => {
                         client.open = exports.resolve(&export.name);
                         events.extend(update_open_count(open_counts, client.open, 1));
+                        if client.register(&export.name, exports.registry) {
+                            exclusive = Some(client.id);
+                        }
+                    }
+                    Output::Command(command) if client.writes_below_mount(&command.kind, exports) => {
+                        let reason = "the cluster mounts the volume, so it is read-only for network clients";
+                        client.reply(command.slot, Reply::Error(NbdErrno::EPERM, reason.into()));
                     }
                     Output::Command(mut command) => {
                         client.clip_read(&mut command, exports);
@@ -391,6 +412,13 @@ impl NbdServer {
                 }
             }
         });
+        if let Some(id) = exclusive {
+            for other in
+                clients.mark_all_for_service(|it| it.id != id && matches!(it.open, Some(OpenExport::Volume(_))))
+            {
+                other.abort("the volume is being restored", exports.now, ring);
+            }
+        }
         // Close a reconnected client's earlier connections before sending any reply. Their requests then stay ahead of
         // everything that the client sends after a reply.
         for (id, open, name) in successors {
@@ -549,11 +577,15 @@ impl NbdServer {
 
     /// Starts accepts, sends and receives, and removes the clients that have finished.
     pub(in crate::engine) fn pump(&mut self, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        for gone in self.clients.pump(now, ring) {
+        for mut gone in self.clients.pump(now, ring) {
+            gone.unregister(&self.registry);
             events.extend(update_open_count(&mut self.open_counts, gone.open, -1));
         }
-        let Self { ublk, open_counts, .. } = self;
-        ublk.pump(ring, |volume| events.extend(update_open_count(open_counts, Some(OpenExport::Volume(volume)), -1)));
+        let Self { ublk, open_counts, registry, .. } = self;
+        ublk.pump(ring, |volume| {
+            registry.count_device(-1);
+            events.extend(update_open_count(open_counts, Some(OpenExport::Volume(volume)), -1));
+        });
         self.listen(ring);
     }
 
@@ -563,11 +595,12 @@ impl NbdServer {
 }
 
 /// Sets the options of a TCP client's socket, and returns the client's host.
-fn prepare_tcp(socket: &OwnedFd) -> Option<String> {
+fn prepare_tcp(socket: &OwnedFd) -> String {
     if let Err(error) = tcp::configure(socket, &CLIENT_OPTIONS) {
         tracing::warn!(%error, "cannot enable keepalive, so a dead client may not be detected");
     }
-    tcp::peer_address(socket).ok().map(|address| address.ip().to_string())
+    // A socket that has been reset has no address, but its buffered requests are still those of a network client.
+    tcp::peer_address(socket).map_or_else(|_| "unknown".to_owned(), |address| address.ip().to_canonical().to_string())
 }
 
 /// Updates the open count when a client opens an export or leaves. For a live volume, returns the event that tells the

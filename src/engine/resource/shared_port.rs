@@ -1,7 +1,7 @@
 //! A resource's side of the shared NBD port: it describes its exports and takes clients over.
 
 use super::ResourceLoop;
-use crate::engine::nbd::access::FilteredExports;
+use crate::engine::nbd::access::{FilteredExports, Origin};
 use crate::engine::shared_port::SharedPortMessage;
 use crate::nbd::ExportLookup;
 
@@ -11,7 +11,12 @@ impl ResourceLoop {
             SharedPortMessage::Describe { name, certificate, reply } => {
                 let allowed = self.spec.nbd_tls.as_ref().map(|tls| tls.allowed.clone()).unwrap_or_default();
                 let found = self.with_exports(|_, exports, _, _| {
-                    let guarded = FilteredExports { exports, allowed: &allowed, certificate: certificate.as_ref() };
+                    let guarded = FilteredExports {
+                        exports,
+                        allowed: &allowed,
+                        certificate: certificate.as_ref(),
+                        origin: Origin::Network,
+                    };
                     name.map_or_else(|| guarded.exports(), |name| guarded.find(&name).into_iter().collect())
                 });
                 // The client may have gone meanwhile.

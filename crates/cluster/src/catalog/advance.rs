@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::advance_copies::{advance_add, advance_remove, commit_convert};
 use super::copy_health::{can_spare, has_other_good_copy, is_checked};
 use super::copy_set::{last_forced_epoch, seed, single_site};
+use super::users::{objection, replace_contents};
 use super::{
     Edit, Failure, GrantChange, MountState, Operation, OperationKind, Progress, Snapshot, SnapshotPart, SnapshotState,
     Source, Stage, Volume, VolumeCopy, copy_set, format_size, holder, is_in_sync, is_online, resources,
@@ -34,6 +35,9 @@ pub fn advance(edit: &mut Edit<'_>) {
 /// `volume` is a copy of the record without its operation. A commit stores it.
 fn advance_operation(edit: &mut Edit<'_>, name: &str, volume: Volume, operation: Operation) {
     let state = edit.state;
+    if let Some((node, reason)) = objection(state, name, &volume, &operation) {
+        return undo(edit, name, &node, &reason);
+    }
     if let OperationKind::Delete { keeps_disks } = operation.kind {
         if operation.nodes.iter().all(|(node, it)| it.stage == Stage::Stopped || !is_online(state, node)) {
             commit_delete(edit, name, volume, keeps_disks);
@@ -165,6 +169,7 @@ fn commit_rollback(
         volume.snapshots.insert(saved_as, saved);
     }
     (volume.size, volume.needs_resize) = (operation.size, false);
+    replace_contents(edit, &mut volume);
     let set = copy_set(edit.state, name).cloned();
     seed_grant(edit, name, &volume, operation, set);
     edit.event(StorageKind::RolledBack, name, &node_list(&volume), snapshot);

@@ -14,6 +14,7 @@ use super::create::{
 };
 use super::resync_snapshots::check_snapshots_are_finished;
 use super::size::checked_size;
+use super::users::check_no_failed_stop;
 use super::{
     Catalog, CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress,
     SNAPSHOTS_MAX, Source, Stage, Volume, VolumeCopy, format_size, holder, is_asynchronous, is_filled, is_in_sync,
@@ -76,6 +77,7 @@ pub fn plan_rollback(
     let volume = idle_volume(edit, name)?;
     check_formatted(name, &volume)?;
     check_managed(edit, name, &volume)?;
+    check_no_failed_stop(edit.state, name, &volume)?;
     if volume.snapshots.len() >= SNAPSHOTS_MAX {
         let message = format!(
             "a rollback first takes a snapshot, but {name} has {SNAPSHOTS_MAX}, which is the limit; delete one"
@@ -239,6 +241,7 @@ pub fn plan_delete(edit: &mut Edit<'_>, name: &str, keeps_disks: bool) -> Result
         return Ok(None);
     }
     check_managed(edit, name, &volume)?;
+    check_no_failed_stop(edit.state, name, &volume)?;
     let mut operation = new_operation(edit, OperationKind::Delete { keeps_disks }, volume.size);
     operation.nodes = prepared(volume.hosts().map(|(node, _)| node));
     let id = begin(edit, name, operation)?;
@@ -249,13 +252,22 @@ pub fn plan_delete(edit: &mut Edit<'_>, name: &str, keeps_disks: bool) -> Result
 /// Adds a volume whose copies exist already and which is a cluster resource. Fills in its ids and member numbers.
 ///
 /// # Errors
-/// The name is taken or not allowed, the pool does not exist, or a node is offline.
+/// The name is taken or not allowed, the pool does not exist, a node is offline, or a disk belongs to another volume.
 pub fn record_adoption(edit: &mut Edit<'_>, name: &str, mut volume: Volume) -> Result<(), CatalogError> {
     check_unused_name(&edit.catalog, name)?;
     check_pool(&edit.catalog, &volume.pool)?;
     for (node, copy) in &mut volume.copies {
         check_node(edit.state, node)?;
         check_pool_on(&edit.catalog, &volume.pool, node)?;
+        // The other volume's tombstone would delete the disk, and writes would change its snapshot.
+        let path = &copy.disk.path;
+        if let Some((_, disk)) =
+            edit.catalog.disks().find(|(on, it)| *on == node.as_str() && !path.is_empty() && it.path == *path)
+        {
+            let owner = &disk.volume;
+            let message = format!("cannot adopt {name}: its disk {path} on {node} belongs to the volume {owner}");
+            return Err(CatalogError::new(message).next(format!("volume show {owner}")));
+        }
         copy.member = edit.state.members.get(node).map_or(0, |member| member.number);
         (copy.disk.id, copy.disk.volume, copy.disk.pool) = (DiskId(edit.random()), name.into(), None);
         copy.forced_epoch = if volume.is_multi_copy { last_forced_epoch(edit.state, name) } else { 0 };

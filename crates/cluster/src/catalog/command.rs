@@ -34,6 +34,22 @@ pub enum StorageCommand {
         /// Whether to ask the nodes for the free space of their pools.
         with_usage: bool,
     },
+    /// A delete or a rollback with `--force`, which continues although the volume has users.
+    Forced(VolumeCommand),
+    /// Asks for the users of a volume in JSON.
+    Users {
+        /// The volume's name.
+        volume: String,
+    },
+    /// Checks that `restore` may overwrite a resource.
+    PrepareRestore {
+        /// The name of the volume, or of a resource in the `.res` files.
+        resource: String,
+        /// Whether to continue although it has NBD clients.
+        is_forced: bool,
+        /// Whether the writes begin now, so that the contents get a new id.
+        begins: bool,
+    },
 }
 
 /// A command on a pool.

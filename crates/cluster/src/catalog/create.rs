@@ -158,7 +158,7 @@ pub fn plan_create(
 pub(super) fn new_operation(edit: &mut Edit<'_>, kind: OperationKind, size: u64) -> Operation {
     // Bit 0 is DRBD's Primary flag, and small values have special meanings.
     let generation = (edit.random() | 0x100) & !1;
-    Operation { id: edit.random(), kind, size, generation, nodes: BTreeMap::new() }
+    Operation { id: edit.random(), kind, size, generation, ..Operation::default() }
 }
 
 pub(super) fn check_unused_name(catalog: &Catalog, name: &str) -> Result<(), CatalogError> {

@@ -37,6 +37,7 @@ mod steps;
 mod tests;
 pub(crate) mod transaction;
 mod types;
+mod users;
 
 pub use advance::advance;
 pub use advance_copies::{advance_copies, has_due_copy_changes};
@@ -75,6 +76,9 @@ pub use types::{
     Catalog, DEFAULT_POOL, Disk, DiskId, Failure, JobKind, Mount, MountState, Operation, OperationKind, Pool, PoolKind,
     PoolUsage, Progress, SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotPart, SnapshotState, Source, Stage, StoppedDisk,
     Tombstone, VOLUMES_MAX, Volume, VolumeCopy,
+};
+pub use users::{
+    VolumeClient, VolumeMounts, active_services, begin_restore, check_no_failed_stop, contents_id, updated_clients,
 };
 
 use crate::state::ClusterState;

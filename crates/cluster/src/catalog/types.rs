@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::CatalogError;
+use super::{CatalogError, VolumeClient};
 use crate::state::Incarnation;
 use crate::status::Timestamp;
 use shimai_model::names;
@@ -152,6 +152,15 @@ pub struct Volume {
     pub mount: Option<Mount>,
     /// The virtual IP that follows the Primary.
     pub vip: Option<String>,
+    /// Whether network clients may write to the volume while the cluster mounts it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allows_network_writes: bool,
+    /// The random id that the last rollback or restore gave the contents. `None` means [`Volume::id`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub contents_id: Option<u64>,
+    /// The NBD clients that are connected or may reconnect, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub clients: Vec<VolumeClient>,
     /// Whether the disks have grown, and the replicas may not use the new size yet.
     pub needs_resize: bool,
     /// The operation in progress.
@@ -243,6 +252,9 @@ pub struct Operation {
     pub generation: u64,
     /// The nodes that take part.
     pub nodes: BTreeMap<String, Progress>,
+    /// Whether a delete or a rollback is undone if the volume has a client record, because it was not forced.
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs_no_clients: bool,
 }
 
 /// The kind of an [`Operation`].
@@ -584,6 +596,12 @@ impl OperationKind {
             Self::Convert => "volume convert",
             Self::Delete { .. } => "volume delete",
         }
+    }
+
+    /// Whether the operation replaces or deletes the data that clients see.
+    #[must_use]
+    pub const fn replaces_data(&self) -> bool {
+        matches!(self, Self::Rollback { .. } | Self::Delete { .. })
     }
 
     pub(super) const fn adds_host(&self) -> bool {

@@ -5,6 +5,7 @@ mod damaged_copies;
 mod model;
 mod operations;
 mod transactions;
+mod users;
 
 use super::*;
 use crate::grants::{GrantEntry, Grantee, HolderClaim};

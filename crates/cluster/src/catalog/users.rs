@@ -1,0 +1,216 @@
+//! What the cluster log knows about the users of a volume: its NBD clients, and the cluster resources that need it.
+//!
+//! A client whose connection is lost keeps its cache, and may reconnect days later. Its record therefore stays until it disconnects
+//! by itself, or until a forced command replaces the data.
+//!
+//! Not here: processes and open connections, which only their nodes know.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{CatalogError, Edit, MountState, Operation, SAFETY_LEVEL, Stage, Volume, mount_service, resources};
+use crate::agent::{AgentClass, AgentName, Native};
+use crate::commands::draft;
+use crate::configuration::ServiceKind;
+use crate::state::ClusterState;
+use crate::status::{NodeStatus, code};
+use crate::{effective, volume_users};
+
+/// The largest number of client records of one volume. One record is enough to refuse a command.
+const CLIENTS_MAX: usize = 32;
+
+/// An NBD client that has opened a volume, and has not closed it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct VolumeClient {
+    /// The client's address, or the node's name for a client on the unix socket.
+    pub host: String,
+    /// The name from the suffix `/client=NAME`.
+    pub name: Option<String>,
+}
+
+impl VolumeClient {
+    /// Whether both records describe one client. Clients without a name are distinguished only by their hosts.
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.name == other.name && (self.name.is_some() || self.host == other.host)
+    }
+}
+
+impl fmt::Display for VolumeClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.name.iter().try_for_each(|name| write!(f, "{name}@"))?;
+        f.write_str(&self.host)
+    }
+}
+
+/// Returns the client records after `changes`, each of which says whether the client has left. A `connected` client keeps or gets a
+/// record, if necessary in place of the oldest other one.
+#[must_use]
+pub fn updated_clients(
+    records: &[VolumeClient],
+    changes: &[(VolumeClient, bool)],
+    connected: &[VolumeClient],
+) -> Vec<VolumeClient> {
+    let mut records = records.to_vec();
+    let is_connected = |client: &VolumeClient| connected.iter().any(|it| it.is_same(client));
+    let changes = changes.iter().map(|(client, has_left)| (client, *has_left && !is_connected(client)));
+    for (client, has_left) in changes.chain(connected.iter().map(|client| (client, false))) {
+        if has_left {
+            records.retain(|it| !it.is_same(client));
+        } else if !records.iter().any(|it| it.is_same(client)) {
+            records.push(client.clone());
+        }
+    }
+    while records.len() > CLIENTS_MAX {
+        records.remove(records.iter().position(|it| !is_connected(it)).unwrap_or(CLIENTS_MAX));
+    }
+    records
+}
+
+/// The id of a volume's contents, which changes with each rollback and restore. `None` while a member could replace the contents
+/// without changing it.
+#[must_use]
+pub fn contents_id(state: &ClusterState, volume: &Volume) -> Option<u64> {
+    (state.required_level() >= SAFETY_LEVEL).then(|| volume.contents_id.unwrap_or(volume.id))
+}
+
+/// Gives a volume a new contents id, and forgets the clients of the old contents.
+pub(super) fn replace_contents(edit: &mut Edit<'_>, volume: &mut Volume) {
+    if edit.has_safety_level() {
+        (volume.contents_id, volume.clients) = (Some(edit.random()), Vec::new());
+    }
+}
+
+/// Records that `restore` is about to overwrite a volume.
+///
+/// # Errors
+/// The volume does not exist, or has an operation.
+pub fn begin_restore(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError> {
+    let mut volume = edit.volume(name)?.clone();
+    if let Some(operation) = &volume.operation {
+        return Err(CatalogError::busy(name, operation.kind.command()));
+    }
+    replace_contents(edit, &mut volume);
+    edit.catalog.volumes.insert(name.into(), volume);
+    Ok(())
+}
+
+/// The cluster resources that need a volume and may be running, each after its node. The volume's virtual IP is left out.
+#[must_use]
+pub fn active_services(state: &ClusterState, name: &str) -> Vec<(String, String)> {
+    let volume = state.catalog().volumes.get(name).cloned().unwrap_or_default();
+    let configuration = effective::written(state);
+    let mut services = resources::own_services(&configuration, name, &volume);
+    services.retain(|service| *service == mount_service(name));
+    services.extend(resources::foreign_users(&configuration, name, &volume));
+    let mut active = Vec::new();
+    for (node, status) in online_nodes(state) {
+        active.extend(services.iter().filter(|it| may_run(status, it)).map(|it| (node.clone(), it.clone())));
+    }
+    active
+}
+
+/// Refuses to replace or delete the data while the volume, or a cluster resource that needs it, has failed to stop.
+///
+/// # Errors
+/// The message names the cluster resource.
+pub fn check_no_failed_stop(state: &ClusterState, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    let Some((_, service, reason)) = failed_stop(state, name, volume) else { return Ok(()) };
+    Err(CatalogError::new(format!("{name} may still be in use: {reason}")).next(format!("resource cleanup {service}")))
+}
+
+/// Why a delete or a rollback must be undone, after the node that is the cause.
+pub(super) fn objection(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    operation: &Operation,
+) -> Option<(String, String)> {
+    if !operation.kind.replaces_data() || !operation.has_reached(Stage::Prepared) {
+        return None;
+    }
+    if let Some(client) = volume.clients.first().filter(|_| operation.needs_no_clients) {
+        let reason = format!("an NBD client ({client}) has opened {name} in the meantime");
+        return Some((super::advance::node_list(volume), reason));
+    }
+    failed_stop(state, name, volume).map(|(node, _, reason)| (node, reason))
+}
+
+/// The node, the cluster resource and the description of a failed stop.
+fn failed_stop(state: &ClusterState, name: &str, volume: &Volume) -> Option<(String, String, String)> {
+    let failures = online_nodes(state).flat_map(|node| node.1.failures.iter().map(move |failure| (node, failure)));
+    let mut stops = failures.filter(|(_, failure)| failure.operation == "stop").peekable();
+    stops.peek()?;
+    let configuration = effective::written(state);
+    let mut services = resources::own_services(&configuration, name, volume);
+    services.extend(resources::foreign_users(&configuration, name, volume));
+    let ((node, status), failure) = stops.find(|(_, failure)| services.contains(&failure.service))?;
+    let service = &failure.service;
+    let reason = match status.reasons.get(service) {
+        Some(why) => format!("the stop of {service} failed on {node}: {why}"),
+        None => format!("the stop of {service} failed on {node}"),
+    };
+    Some((node.clone(), service.clone(), reason))
+}
+
+/// The cluster resources that mount volumes, in one revision of the configuration.
+#[derive(Debug, Default)]
+pub struct VolumeMounts {
+    /// Each mount, and whether it is enabled.
+    mounts: Vec<(volume_users::VolumeUse, bool)>,
+}
+
+impl VolumeMounts {
+    /// Finds the mounts in the current configuration.
+    #[must_use]
+    pub fn of(state: &ClusterState) -> Self {
+        let Some(configuration) = state.configuration() else { return Self::default() };
+        let is_mount = |id: &str| match draft::find(&configuration.services, id).map(|service| &service.kind) {
+            Some(ServiceKind::Primitive(primitive)) => {
+                primitive.agent.parse().is_ok_and(|it: AgentName| matches!(it.class, AgentClass::Native(Native::Mount)))
+            }
+            _ => false,
+        };
+        let mounts = volume_users::uses(configuration).into_iter().filter(|it| is_mount(&it.user)).map(|mount| {
+            let is_enabled = effective::disabled(configuration, &mount.user).is_none();
+            (mount, is_enabled)
+        });
+        Self { mounts: mounts.collect() }
+    }
+
+    /// The numbers of a resource's volumes to which network clients must not write. An enabled mount counts while it is stopped too,
+    /// so that a move opens no gap.
+    #[must_use]
+    pub fn protected_volumes(&self, state: &ClusterState, resource: &str) -> Vec<u16> {
+        let volume = state.catalog().volumes.get(resource);
+        if volume.is_some_and(|volume| volume.allows_network_writes) {
+            return Vec::new();
+        }
+        let is_running = |service: &str| online_nodes(state).any(|(_, status)| may_run(status, service));
+        let mounts = self
+            .mounts
+            .iter()
+            .filter(|(it, is_enabled)| it.resource == resource && (*is_enabled || is_running(&it.user)));
+        let numbers = mounts.filter_map(|(it, _)| it.number.as_deref().map_or(Some(0), |number| number.parse().ok()));
+        let is_formatting =
+            volume.and_then(|it| it.mount.as_ref()).is_some_and(|it| it.state == MountState::Unformatted);
+        numbers.chain(is_formatting.then_some(0)).collect()
+    }
+}
+
+fn online_nodes(state: &ClusterState) -> impl Iterator<Item = (&String, &NodeStatus)> {
+    state.status.nodes.iter().filter(|(_, status)| status.is_member)
+}
+
+/// Whether the last action on a service was neither a successful stop, nor a probe that did not find it running.
+fn may_run(status: &NodeStatus, service: &str) -> bool {
+    let last = status.history.get(service).and_then(|records| records.iter().rfind(|it| it.interval.is_zero()));
+    last.is_some_and(|last| match last.operation.as_str() {
+        "stop" => !last.is_answered || last.code != code::OK,
+        "monitor" => [code::OK, code::PROMOTED].contains(&last.code),
+        _ => true,
+    })
+}

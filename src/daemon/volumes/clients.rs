@@ -1,0 +1,176 @@
+//! Connects the NBD servers of this node with the cluster log.
+//!
+//! ```text
+//!   catalog and configuration ──► ExportRules ──► ClientRegistry ──► arrivals and departures ──► catalog
+//! ```
+//!
+//! A client is recorded after it has opened the volume, so that opening never waits for the log.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::lock;
+use crate::cluster::catalog::{self, CatalogError, Edit, VolumeClient, VolumeMounts};
+use crate::cluster::state::ClusterState;
+use crate::daemon::node::Node;
+use crate::engine::{ClientChange, ClientIdentity, ClientRegistry, ExportRules};
+use crate::manager::Manager;
+
+/// The shortest interval between two log entries about this node's clients.
+const RECORD_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The pause after a failure to record the clients.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// The client registries of this node's resources.
+#[derive(Debug, Default)]
+pub(super) struct Registries {
+    by_name: Mutex<BTreeMap<String, Arc<ClientRegistry>>>,
+    /// The mounts with their revision. The lock also keeps older rules from overwriting newer ones.
+    mounts: Mutex<Option<(u64, VolumeMounts)>>,
+    changed: watch::Sender<()>,
+    /// Held while changes are recorded, so that they reach the log in order.
+    recording: tokio::sync::Mutex<()>,
+}
+
+/// Returns the registry for a resource that is about to start, with the current rules.
+pub(in crate::daemon) fn registry_for_start(node: &Node, name: &str) -> Arc<ClientRegistry> {
+    let all = &node.volumes.clients;
+    let new = || Arc::new(ClientRegistry::new(all.changed.clone()));
+    let registry = Arc::clone(lock(&all.by_name).entry(name.to_owned()).or_insert_with(new));
+    match node.try_manager() {
+        Some(manager) => apply_rules(node, &manager, Some(name)),
+        None => registry.set_rules(ExportRules::default()),
+    }
+    registry
+}
+
+/// Returns the registry of a resource that runs, or has unrecorded changes.
+pub(in crate::daemon) fn registry(node: &Node, name: &str) -> Option<Arc<ClientRegistry>> {
+    lock(&node.volumes.clients.by_name).get(name).cloned()
+}
+
+/// Gives one resource, or all, the rules of the latest cluster state.
+pub(in crate::daemon) fn apply_rules(node: &Node, manager: &Manager, only: Option<&str>) {
+    let all = &node.volumes.clients;
+    let mut cached = lock(&all.mounts);
+    let state = manager.consensus().latest();
+    cached.take_if(|(revision, _)| *revision != state.revision());
+    let (_, mounts) = cached.get_or_insert_with(|| (state.revision(), VolumeMounts::of(&state)));
+    for (name, registry) in lock(&all.by_name).iter().filter(|(name, _)| only.is_none_or(|it| it == name.as_str())) {
+        let volume = state.catalog().volumes.get(name);
+        let operation = volume.and_then(|volume| volume.operation.as_ref());
+        registry.set_rules(ExportRules {
+            contents_id: volume.and_then(|volume| catalog::contents_id(&state, volume)),
+            mounted: mounts.protected_volumes(&state, name).into_iter().collect(),
+            pending_command: operation.filter(|it| it.kind.replaces_data()).map(|it| it.kind.command()),
+        });
+    }
+}
+
+/// Applies the rules and records the clients, until the manager ends.
+pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
+    tokio::join!(follow_rules(&node, &manager), follow_clients(&node, &manager));
+}
+
+async fn follow_rules(node: &Weak<Node>, manager: &Weak<Manager>) -> Option<()> {
+    let mut states = manager.upgrade()?.consensus().state();
+    // The previous manager may have belonged to another cluster, with the same revision number.
+    *lock(&node.upgrade()?.volumes.clients.mounts) = None;
+    loop {
+        apply_rules(&*node.upgrade()?, &*manager.upgrade()?, None);
+        states.changed().await.ok()?;
+    }
+}
+
+async fn follow_clients(node: &Weak<Node>, manager: &Weak<Manager>) -> Option<()> {
+    let mut states = manager.upgrade()?.consensus().state();
+    let mut changed = node.upgrade()?.volumes.clients.changed.subscribe();
+    loop {
+        let (node, manager) = (node.upgrade()?, manager.upgrade()?);
+        let result = record(&node, &manager).await;
+        drop((node, manager));
+        if let Err(error) = result {
+            tracing::debug!("cannot record the NBD clients: {error}");
+            tokio::time::sleep(RETRY_DELAY).await;
+            continue;
+        }
+        tokio::time::sleep(RECORD_INTERVAL).await;
+        tokio::select! {
+            result = states.changed() => result.ok()?,
+            result = changed.changed() => result.ok()?,
+        }
+    }
+}
+
+/// Commits the arrivals and departures of this node's clients. They are dropped while a member is too old to store them.
+pub(in crate::daemon) async fn record(node: &Node, manager: &Manager) -> Result<(), CatalogError> {
+    let all = &node.volumes.clients;
+    let _turn = all.recording.lock().await;
+    let reports: Vec<Report> = {
+        let mut by_name = lock(&all.by_name);
+        by_name.retain(|_, registry| Arc::strong_count(registry) > 1 || !registry.changes().is_empty());
+        by_name.iter().filter_map(|(name, registry)| Report::of(name, registry)).collect()
+    };
+    if reports.is_empty() {
+        return Ok(());
+    }
+    let state = manager.current_state().ok_or_else(|| CatalogError::new("this node has no quorum"))?;
+    let has_news = reports.iter().any(|report| report.new_records(node, &state).is_some());
+    if has_news && manager.supports_safety_level().await {
+        let change = |edit: &mut Edit<'_>| {
+            for report in &reports {
+                if let Some(records) = report.new_records(node, edit.state) {
+                    edit.require_safety_level();
+                    edit.volume(&report.name)?.clients = records;
+                }
+            }
+            Ok(())
+        };
+        manager.update_catalog(change).await?;
+    }
+    reports.iter().for_each(|report| report.registry.on_recorded(&report.changes));
+    Ok(())
+}
+
+/// The record of a client of this node.
+pub(in crate::daemon) fn record_of(node: &Node, client: &ClientIdentity) -> VolumeClient {
+    let mut record = VolumeClient::default();
+    (record.name, record.host) = (client.name.clone(), client.host.clone().unwrap_or_else(|| node.name().to_owned()));
+    record
+}
+
+/// The clients of one resource at one moment.
+struct Report {
+    name: String,
+    registry: Arc<ClientRegistry>,
+    contents_id: Option<u64>,
+    changes: Vec<ClientChange>,
+    connected: Vec<ClientIdentity>,
+}
+
+impl Report {
+    /// Returns `None` if the resource has no client to record.
+    fn of(name: &str, registry: &Arc<ClientRegistry>) -> Option<Self> {
+        let (contents_id, changes) = (registry.rules().contents_id, registry.changes());
+        let connected: Vec<_> = registry.connected().into_iter().filter(ClientIdentity::is_recorded).collect();
+        let has_clients = !changes.is_empty() || !connected.is_empty();
+        has_clients.then(|| Self { name: name.into(), registry: Arc::clone(registry), contents_id, changes, connected })
+    }
+
+    /// The client records that the volume should have, if they differ from those in `state`.
+    fn new_records(&self, node: &Node, state: &ClusterState) -> Option<Vec<VolumeClient>> {
+        let volume = state.catalog().volumes.get(&self.name)?;
+        if self.contents_id.is_some() && self.contents_id != catalog::contents_id(state, volume) {
+            return None;
+        }
+        let changes: Vec<_> = self.changes.iter().map(|it| (record_of(node, &it.client), it.has_left)).collect();
+        // A former Primary may not have noticed yet that its clients have moved.
+        let is_holder = catalog::holder(state, &self.name) == Some(node.name());
+        let connected: Vec<_> = self.connected.iter().filter(|_| is_holder).map(|it| record_of(node, it)).collect();
+        Some(catalog::updated_clients(&volume.clients, &changes, &connected)).filter(|new| *new != volume.clients)
+    }
+}
