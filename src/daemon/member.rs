@@ -2,6 +2,8 @@
 //!
 //! Not here: the commands (`cluster`), restarting the manager after its store has failed (`member_recovery`).
 
+mod calls;
+
 use std::fs::DirBuilder;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
@@ -15,7 +17,7 @@ use super::error::RequestError;
 use super::member_recovery::{self, StartOutcome};
 use super::node::{Node, ShutdownPhase};
 use super::server::ReplySink;
-use super::{manager_bridge, member_backup, operate, rollout};
+use super::{manager_bridge, member_backup, operate};
 use crate::cluster::commands::Hazard;
 use crate::cluster::grants::LeaseTiming;
 use crate::io::{device_stack, files};
@@ -179,7 +181,7 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
         manager.stop().await;
         return Err(RequestError::System { action: "start a thread for the cluster manager".into(), source });
     }
-    tokio::spawn(rollout::serve_calls(Arc::downgrade(node), rollout_calls));
+    tokio::spawn(calls::serve(Arc::downgrade(node), rollout_calls));
     tokio::spawn(super::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     tokio::spawn(super::volumes::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     tokio::spawn(super::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));

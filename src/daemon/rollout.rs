@@ -18,7 +18,7 @@
 //! The configuration files belong to the operator, and are neither copied nor restored.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -31,7 +31,7 @@ use super::member::cluster_error;
 use super::node::Node;
 use super::server::ReplySink;
 use super::trial::TrialAdjust;
-use super::{adjust, cluster, nbd_ports, operate};
+use super::{adjust, cluster, operate};
 use crate::config::Peer;
 use crate::control::{Request, Response, Verb};
 use crate::manager::ROLLOUT;
@@ -57,7 +57,7 @@ enum RolloutPhase {
 
 /// The coordinator's request to a node to run one phase of a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct PhaseRequest {
+pub(super) struct PhaseRequest {
     /// Distinguishes this rollout from others with the same coordinator.
     id: u64,
     resource: String,
@@ -202,32 +202,14 @@ struct ActiveRollout {
     phases: mpsc::Sender<(RolloutPhase, MemberCall)>,
 }
 
-/// Serves rollout, NBD port and volume definition requests from members until the manager stops. A resource is in at
-/// most one rollout at a time.
-pub(super) async fn serve_calls(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<MemberCall>) {
-    let mut active_rollouts: BTreeMap<String, ActiveRollout> = BTreeMap::new();
-    while let Some((call, node)) = calls.recv().await.zip(node.upgrade()) {
-        if call.body.starts_with(nbd_ports::TABLE_REQUEST) {
-            tokio::spawn(async move { nbd_ports::send_table(&node, call).await });
-            continue;
-        }
-        if call.body == crate::manager::CATALOG_LEVEL_REQUEST.as_bytes() {
-            super::member_calls::reply(call, Ok(crate::cluster::catalog::CATALOG_LEVEL));
-            continue;
-        }
-        if let Some(resource) = super::volume_definitions::requested_resource(&call.body) {
-            tokio::task::spawn_blocking(move || call.answer(super::volume_definitions::reply(&node, &resource)));
-            continue;
-        }
-        let Some(call) = super::pools::serve_call(&node, call) else { continue };
-        let Some(call) = super::snapshots::serve_call(&node, call) else { continue };
-        let Some(call) = super::schedules::serve_call(call) else { continue };
-        let Some(call) = super::multi_copy::serve_call(&node, call) else { continue };
-        let Some(call) = super::storage_commands::serve_call(&node, call) else { continue };
-        let Ok(phase_request) = serde_json::from_slice::<PhaseRequest>(&call.body) else {
-            call.refuse("this version does not support the request");
-            continue;
-        };
+/// The rollouts in which this node takes part, by resource. A resource is in at most one at a time.
+#[derive(Default)]
+pub(super) struct ActiveRollouts(BTreeMap<String, ActiveRollout>);
+
+impl ActiveRollouts {
+    /// Passes a coordinator's call to its rollout, or begins one.
+    pub(super) fn serve_call(&mut self, node: Arc<Node>, phase_request: PhaseRequest, call: MemberCall) {
+        let Self(active_rollouts) = self;
         let id = (call.from.clone(), phase_request.id);
         active_rollouts.retain(|_, active| !active.phases.is_closed());
         match (active_rollouts.get(&phase_request.resource), phase_request.phase) {

@@ -24,10 +24,9 @@ use crate::control::{Request, Response, Verb};
 use crate::io::process::{self, Command, Exit};
 use crate::io::{clock, date};
 use crate::manager::Manager;
-use crate::manager::consensus::MemberCall;
 
 /// The topic of the member call that checks a backup directory.
-const TOPIC: &str = "backup-directory";
+pub(super) const TOPIC: &str = "backup-directory";
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest sleep while a job is waiting, so that a step of the wall clock is noticed.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
@@ -73,21 +72,14 @@ async fn check_directory_on_copies(manager: &Manager, volume: &str, directory: &
         )));
     }
     for node in record.copies.keys().filter(|node| catalog::is_online(&state, node)) {
-        let checked: Result<(), String> = member_calls::ask(manager, node, TOPIC, &directory, CALL_TIMEOUT).await;
+        let checked: Result<(), _> = member_calls::ask(manager, node, TOPIC, &directory, CALL_TIMEOUT).await;
         checked.map_err(|why| CatalogError::new(format!("cannot schedule backups of {volume} on {node}: {why}")))?;
     }
     Ok(())
 }
 
-/// Handles another member's request to check a backup directory. Returns the call if it has another topic.
-pub(super) fn serve_call(call: MemberCall) -> Option<MemberCall> {
-    let Some(directory) = member_calls::parse::<PathBuf>(&call.body, TOPIC) else { return Some(call) };
-    tokio::task::spawn_blocking(move || member_calls::reply(call, check_directory(&directory)));
-    None
-}
-
 /// Fails unless `directory` exists and the daemon can write to it. It blocks.
-fn check_directory(directory: &Path) -> Result<(), String> {
+pub(super) fn check_directory(directory: &Path) -> Result<(), String> {
     if !directory.is_dir() {
         return Err(format!("{} is not an existing directory", directory.display()));
     }

@@ -3,14 +3,8 @@
 use super::node::Node;
 use crate::cluster::volume_definitions::VolumeDefinition;
 use crate::config::{ResolveError, Resource};
-use crate::manager::DEFINITION_REQUEST;
 
-/// The resource that the body of a member's call asks about, if it is such a question.
-pub(super) fn requested_resource(body: &[u8]) -> Option<String> {
-    str::from_utf8(body).ok()?.strip_prefix(DEFINITION_REQUEST).map(str::to_owned)
-}
-
-/// The reply to that question.
+/// The reply to another member's question about a resource.
 pub(super) fn reply(node: &Node, name: &str) -> Vec<u8> {
     serde_json::to_vec(&definition(node, name)).expect("a definition has no maps")
 }

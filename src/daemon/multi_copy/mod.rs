@@ -15,7 +15,7 @@ mod views;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 pub(super) use self::force::force;
-pub(super) use self::status::{copy_status_on, explain, serve_call, status_lines};
+pub(super) use self::status::{TOPIC as STATUS_TOPIC, copy_status_on, explain, local_copy_status, status_lines};
 pub(super) use self::verify::run_subcommand;
 pub(super) use self::views::forward_views;
 use super::error::RequestError;

@@ -1,20 +1,19 @@
 //! Reports the state of a resource's copies: to `status` and `why`, and to other members.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::control::copies::CopyStatus;
 use crate::control::status::ResourceStatus;
+use crate::daemon::error::RequestError;
 use crate::daemon::node::Node;
 use crate::daemon::running::RunningResource;
 use crate::daemon::{cluster_advice, member_calls, volumes};
 use crate::manager::Manager;
-use crate::manager::consensus::MemberCall;
 use crate::model::copies::CopySet;
 use crate::replica::why::{self, Explanation};
 use crate::watch::{Warning, copies};
 
-const TOPIC: &str = "copy-status";
+pub(in crate::daemon) const TOPIC: &str = "copy-status";
 /// The timeout for another member's reply.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -23,22 +22,16 @@ pub(in crate::daemon) async fn copy_status_on(
     manager: &Manager,
     node: &str,
     resource: &str,
-) -> Result<Option<CopyStatus>, String> {
+) -> Result<Option<CopyStatus>, member_calls::AskError> {
     member_calls::ask(manager, node, TOPIC, &resource, CALL_TIMEOUT).await
 }
 
-/// Replies to the call of [`copy_status_on`], and returns any other call.
-pub(in crate::daemon) fn serve_call(node: &Arc<Node>, call: MemberCall) -> Option<MemberCall> {
-    let Some(name) = member_calls::parse::<String>(&call.body, TOPIC) else { return Some(call) };
-    let running = node.find(&name);
-    tokio::spawn(async move {
-        let status = match running {
-            Some(running) => running.copy_status().await.map_err(|error| error.to_string()),
-            None => Ok(None),
-        };
-        member_calls::reply(call, status);
-    });
-    None
+/// This node's reply to [`copy_status_on`].
+pub(in crate::daemon) async fn local_copy_status(node: &Node, name: &str) -> Result<Option<CopyStatus>, RequestError> {
+    match node.find(name) {
+        Some(running) => running.copy_status().await,
+        None => Ok(None),
+    }
 }
 
 /// The lines that `status` prints about the copies of multi-copy resources.

@@ -19,13 +19,13 @@ use crate::io::device_stack;
 use crate::manager::Manager;
 
 /// The topic of the member call that carries a [`SetupRequest`].
-pub(super) const TOPIC: &str = "pool-setup";
+pub(in crate::daemon) const TOPIC: &str = "pool-setup";
 /// The timeout of that call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A request to one node about a pool that may not be in the catalog. The reply is a [`SetupState`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct SetupRequest {
+pub(in crate::daemon) struct SetupRequest {
     pool: String,
     kind: PoolKind,
     action: SetupAction,
@@ -41,14 +41,14 @@ enum SetupAction {
 
 /// Whether a pool was ready for use on a node before the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum SetupState {
+pub(in crate::daemon) enum SetupState {
     Ready,
     NotSetUp,
 }
 
 impl SetupRequest {
     /// Performs the request on this node. It blocks.
-    pub(super) fn carry_out(self, node: &Node) -> Result<SetupState, String> {
+    pub(in crate::daemon) fn carry_out(self, node: &Node) -> Result<SetupState, String> {
         let state = node.try_manager().ok_or("the cluster manager is not running")?.consensus().latest();
         let storage = PoolStorage::with_kind(node.state_dir(), state.catalog(), &self.pool, self.kind);
         let is_ready = match (storage.backend()?, self.action) {

@@ -20,18 +20,14 @@ mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use self::directory::DirectoryPool;
 use self::lvm::LvmPool;
-use super::member_calls;
-use super::node::Node;
 use crate::cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, PoolUsage};
 use crate::control::split_brain::size;
-use crate::manager::consensus::MemberCall;
 
-pub(super) use self::commands::perform;
-pub(super) use self::usage::{UsageCache, local_usage, usage_on};
+pub(super) use self::commands::{SetupRequest, TOPIC as SETUP_TOPIC, perform};
+pub(super) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_usage, measure, usage_on};
 
 const MIB: u64 = 1 << 20;
 
@@ -197,19 +193,6 @@ impl PoolStorage {
     pub(super) fn remove(&self, disk: &Disk) -> Result<(), String> {
         on_backend!(self.backend_owning(disk)?, pool => pool.remove(disk))
     }
-}
-
-/// Handles another member's request about a pool. Returns the call if it has another topic.
-pub(super) fn serve_call(node: &Arc<Node>, call: MemberCall) -> Option<MemberCall> {
-    let node = Arc::clone(node);
-    if let Some(pool) = member_calls::parse::<String>(&call.body, usage::TOPIC) {
-        tokio::task::spawn_blocking(move || member_calls::reply(call, usage::measure(&node, &pool)));
-    } else if let Some(request) = member_calls::parse::<commands::SetupRequest>(&call.body, commands::TOPIC) {
-        tokio::task::spawn_blocking(move || member_calls::reply(call, request.carry_out(&node)));
-    } else {
-        return Some(call);
-    }
-    None
 }
 
 /// The size of a disk for `size` bytes of data: that and internal v09 metadata for four peers, rounded up to 1 MiB.

@@ -16,7 +16,7 @@ use crate::manager::Manager;
 use crate::model::time::Instant;
 
 /// The topic of the member call that asks for a pool's usage.
-pub(super) const TOPIC: &str = "pool-usage";
+pub(in crate::daemon) const TOPIC: &str = "pool-usage";
 /// The timeout of that call. LVM waits for its lock while another command runs.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long [`local_usage`] reuses a measurement.
@@ -55,11 +55,11 @@ impl UsageCache {
 
 /// Asks a member, which may be this one, for the current usage of a pool there.
 pub(in crate::daemon) async fn usage_on(manager: &Manager, node: &str, pool: &str) -> Result<PoolUsage, String> {
-    member_calls::ask(manager, node, TOPIC, &pool, CALL_TIMEOUT).await
+    member_calls::ask(manager, node, TOPIC, &pool, CALL_TIMEOUT).await.map_err(|error| error.to_string())
 }
 
 /// Measures a pool on this node. It blocks.
-pub(super) fn measure(node: &Node, pool: &str) -> Result<PoolUsage, String> {
+pub(in crate::daemon) fn measure(node: &Node, pool: &str) -> Result<PoolUsage, String> {
     let manager = node.try_manager().ok_or("the cluster manager is not running")?;
     PoolStorage::open(node.state_dir(), manager.consensus().latest().catalog(), pool)?.usage()
 }

@@ -206,7 +206,7 @@ impl Coordinator {
 async fn ask(manager: &Weak<Manager>, node: &str, question: &Question, limit: Duration) -> Result<(), String> {
     let running = manager.upgrade().ok_or(MANAGER_STOPPED)?;
     tokio::select! {
-        reply = member_calls::ask(&running, node, TOPIC, question, limit) => reply,
+        reply = member_calls::ask(&running, node, TOPIC, question, limit) => reply.map_err(|error| error.to_string()),
         _ = wait_for_state(manager, |state| !catalog::is_online(state, node)) => Err(format!("{node} went offline")),
     }
 }

@@ -35,7 +35,7 @@ pub(super) use self::commands::{create, delete, perform};
 pub(super) use self::freeze::thaw_leftovers;
 pub(super) use self::resync::{perform_resync_handler, resync_problem};
 
-const TOPIC: &str = "snapshot";
+pub(super) const TOPIC: &str = "snapshot";
 
 /// How long a member may take to apply the entry that a question is based on.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,7 +61,7 @@ pub(super) struct Snapshots {
 /// A question to a node that has a part of a snapshot. `version` is the version of the catalog that it must have first.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Question {
+pub(super) enum Question {
     /// Do everything that can be done before writes are paused.
     Prepare { volume: String, disk: DiskId, version: u64 },
     /// Writes are paused: keep the data as it is.
@@ -82,10 +82,8 @@ pub(super) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
     tokio::join!(coordinator::run(&node, &manager), exports::run(&node, &manager), discard_stalled(&manager));
 }
 
-/// Handles another member's question about a snapshot. Returns the call if it has another topic.
-pub(super) fn serve_call(node: &Arc<Node>, call: MemberCall) -> Option<MemberCall> {
-    let Some(question) = member_calls::parse(&call.body, TOPIC) else { return Some(call) };
-    let node = Arc::clone(node);
+/// Handles another member's question about a snapshot.
+pub(super) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) {
     match question {
         Question::Prepare { volume, disk, version } => _ = tokio::spawn(part::build(node, volume, disk, version, call)),
         Question::Capture { disk } => part::capture(&node, disk, call),
@@ -94,7 +92,6 @@ pub(super) fn serve_call(node: &Arc<Node>, call: MemberCall) -> Option<MemberCal
             tokio::spawn(async move { member_calls::reply(call, exports::update(&node, &volume, version).await) });
         }
     }
-    None
 }
 
 /// While this member is the leader, discards the snapshots that no daemon can finish.

@@ -26,12 +26,12 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::SECTOR_BYTES;
 
 /// The topic of the member call that asks for a node's [`ExistingCopy`].
-pub(super) const TOPIC: &str = "volume-adopt";
+pub(in crate::daemon) const TOPIC: &str = "volume-adopt";
 
 /// A running resource from the `.res` files of one node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct ExistingCopy {
+pub(in crate::daemon) struct ExistingCopy {
     copy: VolumeCopy,
     /// The address at which this node expects its peer.
     peer_address: Option<SocketAddr>,
@@ -63,8 +63,7 @@ pub(super) async fn adopt(
     for (node, _) in
         state.members.iter().filter(|(node, it)| it.kind == MemberKind::Node && catalog::is_online(state, node))
     {
-        let reply: Result<Option<ExistingCopy>, String> =
-            member_calls::ask(manager, node, TOPIC, &name, CALL_TIMEOUT).await;
+        let reply: Result<Option<ExistingCopy>, _> = member_calls::ask(manager, node, TOPIC, &name, CALL_TIMEOUT).await;
         let is_foreign = set.is_some_and(|set| !set.hosts.contains_key(node));
         if is_foreign && !reply.as_ref().is_ok_and(|copy| copy.as_ref().is_some_and(|it| it.peer_addresses.is_empty()))
         {
@@ -204,7 +203,7 @@ fn put_under_cluster_control(
 }
 
 /// Describes the resource on this node. `None` if its files do not define it for this node.
-pub(super) async fn local_copy(node: &Node, name: &str) -> Result<Option<ExistingCopy>, String> {
+pub(in crate::daemon) async fn local_copy(node: &Node, name: &str) -> Result<Option<ExistingCopy>, String> {
     let running = node.find(name);
     let config = match node.config(None) {
         Ok(config) => config,

@@ -9,7 +9,7 @@
 //!
 //! Not here: the decisions (`cluster::catalog`), and the work on the nodes (`volumes`, `pools`, `snapshots`).
 
-mod adopt;
+pub(super) mod adopt;
 mod copies;
 pub(super) mod probe;
 mod rebuild;
@@ -24,12 +24,11 @@ use std::time::Duration;
 use super::error::RequestError;
 use super::node::Node;
 use super::server::ReplySink;
-use super::{cluster, member_calls, pools, schedules, snapshots};
+use super::{cluster, pools, schedules, snapshots};
 use crate::cluster::catalog::{self, CatalogError, Edit, StorageCommand};
 use crate::cluster::state::ClusterState;
 use crate::control::Response;
 use crate::manager::Manager;
-use crate::manager::consensus::MemberCall;
 
 /// The pause before the leader tries again to commit or undo operations.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -109,25 +108,6 @@ pub(super) fn check_invalidate(node: &Node, name: &str) -> Result<(), CatalogErr
 
 fn unsupported() -> RequestError {
     CatalogError::usage("this version does not support the request").into()
-}
-
-/// Handles another member's question about a volume. Returns the call if it has another topic.
-pub(super) fn serve_call(node: &Arc<Node>, call: MemberCall) -> Option<MemberCall> {
-    let node = Arc::clone(node);
-    if let Some(name) = member_calls::parse::<String>(&call.body, probe::STATUS_TOPIC) {
-        tokio::spawn(async move { member_calls::reply(call, Ok(probe::local_status(&node, &name).await)) });
-    } else if let Some(name) = member_calls::parse::<String>(&call.body, users::TOPIC) {
-        tokio::spawn(async move {
-            member_calls::reply(call, users::local(&node, &name).await.map_err(|error| error.message))
-        });
-    } else if let Some(needs) = member_calls::parse::<probe::Needs>(&call.body, probe::HOST_TOPIC) {
-        tokio::spawn(async move { member_calls::reply(call, probe::local_host(node, needs).await) });
-    } else if let Some(name) = member_calls::parse::<String>(&call.body, adopt::TOPIC) {
-        tokio::spawn(async move { member_calls::reply(call, adopt::local_copy(&node, &name).await) });
-    } else {
-        return Some(call);
-    }
-    None
 }
 
 /// While this member is the leader, commits or undoes the operations that a change of the cluster has made due, such as the loss of a

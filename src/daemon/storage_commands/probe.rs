@@ -19,8 +19,8 @@ use crate::daemon::{devices, member_calls, pools, volumes};
 use crate::manager::Manager;
 use crate::model::state::{ConnectionState, Role};
 
-pub(super) const STATUS_TOPIC: &str = "volume-status";
-pub(super) const HOST_TOPIC: &str = "volume-host";
+pub(in crate::daemon) const STATUS_TOPIC: &str = "volume-status";
+pub(in crate::daemon) const HOST_TOPIC: &str = "volume-host";
 
 /// The timeout of a question for which the node reads files.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,11 +52,15 @@ pub(in crate::daemon) struct VolumeProbe {
 }
 
 /// Asks a node, which may be this one, for the state of a volume there.
-pub(in crate::daemon) async fn probe(manager: &Manager, node: &str, volume: &str) -> Result<VolumeProbe, String> {
+pub(in crate::daemon) async fn probe(
+    manager: &Manager,
+    node: &str,
+    volume: &str,
+) -> Result<VolumeProbe, member_calls::AskError> {
     member_calls::ask(manager, node, STATUS_TOPIC, &volume, STATUS_TIMEOUT).await
 }
 
-pub(super) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
+pub(in crate::daemon) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
     let mut probe = VolumeProbe {
         problem: volumes::problem(node, name),
         percent: volumes::percent(node, name),
@@ -77,7 +81,7 @@ pub(super) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
 /// What a new volume needs on a node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Needs {
+pub(in crate::daemon) struct Needs {
     name: String,
     /// The file system, if the volume is to be mounted.
     fs: Option<String>,
@@ -114,7 +118,7 @@ impl Needs {
 /// A node's reply to [`Needs`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Host {
+pub(in crate::daemon) struct Host {
     objection: Option<CatalogError>,
     is_in_files: bool,
     minors: Vec<u32>,
@@ -171,7 +175,7 @@ async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option
                 (offer.objection, offer.is_in_files, offer.minors, offer.ports) =
                     (host.objection, host.is_in_files, host.minors, host.ports)
             }
-            Err(why) => offer.objection = Some(CatalogError::new(why).next("node list")),
+            Err(why) => offer.objection = Some(CatalogError::new(why.to_string()).next("node list")),
         }
     }
     if let Some(pool) = pool.filter(|_| offer.objection.is_none()) {
@@ -187,7 +191,7 @@ async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option
 }
 
 /// Inspects this node for a new volume.
-pub(super) async fn local_host(node: Arc<Node>, needs: Needs) -> Result<Host, String> {
+pub(in crate::daemon) async fn local_host(node: Arc<Node>, needs: Needs) -> Result<Host, String> {
     let uses_fuse = if needs.fs.is_some() { devices::would_use_fuse(&node).await } else { Ok(false) };
     tokio::task::spawn_blocking(move || inspect_host(&node, &needs, uses_fuse)).await.map_err(|error| error.to_string())
 }

@@ -138,7 +138,7 @@ async fn ask_hosts(manager: &Arc<Manager>, name: &str) -> Vec<(String, Result<Lo
         let (manager, host, name) = (Arc::clone(manager), host.clone(), name.to_owned());
         calls.spawn(async move {
             let reply = member_calls::ask::<_, LocalUsers>(&manager, &host, TOPIC, &name, CALL_TIMEOUT).await;
-            (host, reply.map_err(CatalogError::new))
+            (host, reply.map_err(|error| CatalogError::new(error.to_string())))
         });
     }
     let replies = calls.join_all().await;

@@ -1,0 +1,119 @@
+//! Decodes the calls of other members, and passes each to its handler.
+//!
+//! Most bodies are a topic, a space and JSON (`member_calls`). The others have forms from earlier releases, which must stay.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+
+use tokio::sync::mpsc;
+use tokio::task::{spawn, spawn_blocking};
+
+use crate::cluster::catalog::CATALOG_LEVEL;
+use crate::daemon::member_calls::reply;
+use crate::daemon::node::Node;
+use crate::daemon::rollout::{ActiveRollouts, PhaseRequest};
+use crate::daemon::storage_commands::{adopt, probe, users};
+use crate::daemon::{multi_copy, nbd_ports, pools, schedules, snapshots, volume_definitions};
+use crate::manager::consensus::MemberCall;
+use crate::manager::{CATALOG_LEVEL_REQUEST, DEFINITION_REQUEST};
+
+/// What another member asks for. A `String` is the name of the resource or pool.
+enum Request {
+    NbdPorts,
+    CatalogLevel,
+    Definition(String),
+    PoolUsage(String),
+    PoolSetup(pools::SetupRequest),
+    Snapshot(snapshots::Question),
+    BackupDirectory(PathBuf),
+    CopyStatus(String),
+    VolumeStatus(String),
+    VolumeUsers(String),
+    VolumeHost(probe::Needs),
+    VolumeAdopt(String),
+    Rollout(PhaseRequest),
+}
+
+impl Request {
+    /// Returns `None` for a request that this version does not know.
+    fn decode(body: &[u8]) -> Option<Self> {
+        use serde_json::from_str;
+        let text = str::from_utf8(body).ok()?;
+        let (topic, json) = text.split_once(' ').unwrap_or((text, ""));
+        let request = match topic {
+            CATALOG_LEVEL_REQUEST => Ok(Self::CatalogLevel),
+            pools::USAGE_TOPIC => from_str(json).map(Self::PoolUsage),
+            pools::SETUP_TOPIC => from_str(json).map(Self::PoolSetup),
+            snapshots::TOPIC => from_str(json).map(Self::Snapshot),
+            schedules::TOPIC => from_str(json).map(Self::BackupDirectory),
+            multi_copy::STATUS_TOPIC => from_str(json).map(Self::CopyStatus),
+            probe::STATUS_TOPIC => from_str(json).map(Self::VolumeStatus),
+            users::TOPIC => from_str(json).map(Self::VolumeUsers),
+            probe::HOST_TOPIC => from_str(json).map(Self::VolumeHost),
+            adopt::TOPIC => from_str(json).map(Self::VolumeAdopt),
+            _ if text.starts_with(DEFINITION_REQUEST) => Ok(Self::Definition(text[DEFINITION_REQUEST.len()..].into())),
+            _ if body.starts_with(nbd_ports::TABLE_REQUEST) => Ok(Self::NbdPorts),
+            _ => from_str(text).map(Self::Rollout),
+        };
+        request.ok()
+    }
+}
+
+/// Serves the calls until the manager stops. A handler that can wait runs in its own task.
+pub(super) async fn serve(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<MemberCall>) {
+    let mut rollouts = ActiveRollouts::default();
+    while let Some((call, node)) = calls.recv().await.zip(node.upgrade()) {
+        match Request::decode(&call.body) {
+            Some(request) => dispatch(node, request, call, &mut rollouts),
+            None => call.refuse(crate::daemon::member_calls::UNSUPPORTED),
+        }
+    }
+}
+
+fn dispatch(node: Arc<Node>, request: Request, call: MemberCall, rollouts: &mut ActiveRollouts) {
+    use Request as R;
+    match request {
+        R::CatalogLevel => return reply(call, Ok(CATALOG_LEVEL)),
+        R::Snapshot(question) => return snapshots::serve_call(node, question, call),
+        R::Rollout(phase) => return rollouts.serve_call(node, phase, call),
+        R::NbdPorts => spawn(async move { nbd_ports::send_table(&node, call).await }),
+        R::Definition(name) => spawn_blocking(move || call.answer(volume_definitions::reply(&node, &name))),
+        R::PoolUsage(pool) => spawn_blocking(move || reply(call, pools::measure(&node, &pool))),
+        R::PoolSetup(setup) => spawn_blocking(move || reply(call, setup.carry_out(&node))),
+        R::BackupDirectory(path) => spawn_blocking(move || reply(call, schedules::check_directory(&path))),
+        R::CopyStatus(name) => spawn(async move {
+            reply(call, multi_copy::local_copy_status(&node, &name).await.map_err(|error| error.to_string()));
+        }),
+        R::VolumeStatus(name) => spawn(async move { reply(call, Ok(probe::local_status(&node, &name).await)) }),
+        R::VolumeUsers(name) => {
+            spawn(async move { reply(call, users::local(&node, &name).await.map_err(|error| error.message)) })
+        }
+        R::VolumeHost(needs) => spawn(async move { reply(call, probe::local_host(node, needs).await) }),
+        R::VolumeAdopt(name) => spawn(async move { reply(call, adopt::local_copy(&node, &name).await) }),
+    };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_released_form_of_a_body_is_decoded() {
+        let decode = |body: &str| Request::decode(body.as_bytes());
+        assert!(matches!(decode("catalog-level"), Some(Request::CatalogLevel)));
+        assert!(matches!(decode("definition my data"), Some(Request::Definition(name)) if name == "my data"));
+        assert!(matches!(decode(r#"volume-users "data""#), Some(Request::VolumeUsers(name)) if name == "data"));
+        for body in ["nbd-ports", r#"nbd-ports{"my data":{"offset":0,"served":true}}"#] {
+            assert!(matches!(decode(body), Some(Request::NbdPorts)));
+        }
+        let phase = r#"{"id":1,"resource":"my data","patience":{"secs":1,"nanos":0},"phase":"Prepare"}"#;
+        assert!(matches!(decode(phase), Some(Request::Rollout(_))));
+    }
+
+    #[test]
+    fn unknown_or_malformed_body_is_not_decoded() {
+        for body in [&b"pool \"a\""[..], b"pool-usage", b"pool-usage x", b"7", b"pool-usage \xff", b""] {
+            assert!(Request::decode(body).is_none(), "{body:?}");
+        }
+    }
+}
