@@ -146,6 +146,8 @@ pub mod code {
     pub const PROMOTED: u8 = 8;
     /// The service has failed in the Promoted role.
     pub const FAILED_PROMOTED: u8 = 9;
+    /// The built-in agent `mount` or `disk` could not stop, and has left the volume usable. OCF has no such code.
+    pub const BUSY: u8 = 16;
     /// The service is running but degraded.
     pub const DEGRADED: u8 = 190;
     /// The service is promoted but degraded.

@@ -46,8 +46,12 @@ pub(crate) struct ImpliedConstraints {
 }
 
 fn takes_volume(agent: &str) -> bool {
-    let is_built_in = |name: AgentName| matches!(name.class, AgentClass::Native(Native::Mount | Native::Disk));
-    agent == OCF_EXPORT || agent.parse().is_ok_and(is_built_in)
+    agent == OCF_EXPORT || is_mount_or_disk(agent)
+}
+
+/// Whether this is the name of the built-in agent `mount` or `disk`.
+pub(crate) fn is_mount_or_disk(agent: &str) -> bool {
+    agent.parse().is_ok_and(|name: AgentName| matches!(name.class, AgentClass::Native(Native::Mount | Native::Disk)))
 }
 
 /// All uses of volumes, including those by a template or a conditional parameter.

@@ -65,6 +65,7 @@ pub fn describe_code(code: u8) -> &'static str {
         code::NOT_RUNNING => "not running",
         code::PROMOTED => "promoted",
         code::FAILED_PROMOTED => "promoted (failed)",
+        code::BUSY => "busy",
         code::DEGRADED => "ok (degraded)",
         code::DEGRADED_PROMOTED => "promoted (degraded)",
         _ => "unknown error",

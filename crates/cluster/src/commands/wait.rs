@@ -170,7 +170,10 @@ impl WaitCondition {
             })?,
             WaitGoal::Empty(nodes) => {
                 let is_on_node = |result: &&Placement| result.before.nodes.iter().any(|node| nodes.contains(node));
-                plan.fates.iter().filter(is_on_node).try_for_each(|result| expect(&result.service, &|_| false))?;
+                let mut left: Vec<&Placement> = plan.fates.iter().filter(is_on_node).collect();
+                // A resource that has failed to stop is the reason why the others remain.
+                left.sort_by_key(|result| result.reason != Some(Reason::Blocked));
+                left.iter().try_for_each(|result| expect(&result.service, &|_| false))?;
                 lines.extend(nodes.iter().map(|node| format!("{node} runs no resources")));
             }
         }

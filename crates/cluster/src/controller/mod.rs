@@ -214,6 +214,16 @@ impl Controller {
         self.executor.in_flight(now)
     }
 
+    /// Restarts the timeout of an agent call that makes progress, and returns whether it did. It refuses for a self-stop,
+    /// without quorum, and for a volume that this node no longer serves, because other nodes rely on those deadlines.
+    pub fn extend_call(&mut self, now: Instant, number: i64) -> bool {
+        let has_volume = |call: &AgentCall| {
+            let resource = call.parameters.get("volume").and_then(|volume| volume.split('/').next());
+            resource.is_none_or(|resource| self.replicas.get(resource).is_some_and(|replica| replica.is_serving))
+        };
+        self.membership.has_quorum && self.executor.extend(now, number, &has_volume)
+    }
+
     /// Until when this node may keep the virtual IPs of `service`, given its last contact with a majority at `last_contact`.
     /// Addresses that follow a volume never outlast the volume's lease, because a successor waits only for that lease.
     #[must_use]

@@ -163,6 +163,11 @@ impl Executor {
         self.services.retain(|_, service| !service.is_empty());
     }
 
+    /// Restarts the timeout of a running call if `may_extend` accepts the call, and returns whether it did.
+    pub(crate) fn extend(&mut self, now: Instant, number: i64, may_extend: &dyn Fn(&AgentCall) -> bool) -> bool {
+        self.services.values_mut().any(|service| service.extend(now, number, may_extend))
+    }
+
     /// When the next timer is due, if any.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {

@@ -40,6 +40,8 @@ struct Cluster {
     uninstalled: BTreeSet<usize>,
     /// Whether the model agent fails to stop what it has started.
     fails_to_stop: bool,
+    /// Operations of the resource `files` that end with these exit codes.
+    exits_of_files: BTreeMap<&'static str, u8>,
     fenced: Vec<String>,
 }
 
@@ -60,6 +62,7 @@ impl Cluster {
             running: BTreeMap::new(),
             uninstalled: BTreeSet::new(),
             fails_to_stop: false,
+            exits_of_files: BTreeMap::new(),
             fenced: Vec::new(),
         }
     }
@@ -175,6 +178,9 @@ impl Cluster {
         if call.agent == "ocf:lab:model" && self.uninstalled.contains(&node_index) {
             return AgentResult::because(code::NOT_INSTALLED, "no agent");
         }
+        if let Some(exit) = self.exits_of_files.get(operation).filter(|_| service == "files") {
+            return AgentResult::of(*exit);
+        }
         match (service, operation) {
             ("files", "start") if self.role("data", node_index) != Role::Promoted => {
                 return AgentResult::of(code::FAILED);
@@ -225,6 +231,80 @@ fn after(commands: &[&str]) -> Cluster {
     let mut cluster = Cluster::new();
     commands.iter().for_each(|command| cluster.run(command));
     cluster
+}
+
+/// A database on a mounted volume, and an unrelated service, all on a. The mount refuses to stop.
+fn busy_mount(is_group: bool) -> Cluster {
+    let (files, db) = if is_group { ("--group shop", "--group shop") } else { ("", "--with files") };
+    let mut cluster = after(&[
+        "node standby b",
+        "resource defaults resource-stickiness=100",
+        "resource create data volume promotable",
+        &format!("resource create files mount volume=data directory=/srv {files}"),
+        &format!("resource create db ocf:lab:model {db}"),
+        "resource create ip ocf:lab:model --with data",
+        WEB,
+        "node unstandby b",
+    ]);
+    assert!(serves(&cluster, 0));
+    cluster.exits_of_files.insert("stop", code::BUSY);
+    cluster
+}
+
+fn serves(cluster: &Cluster, node_index: usize) -> bool {
+    let roles = ["data", "files", "db", "ip"].map(|service| cluster.role(service, node_index));
+    roles == [Role::Promoted, Role::Started, Role::Started, Role::Started] && cluster.plan().actions.is_empty()
+}
+
+#[test]
+fn service_whose_mount_refuses_to_stop_keeps_running_and_moves_after_a_cleanup() {
+    let moves = ["node standby a", "resource move data b", "resource ban data a", "resource ban files a"];
+    for (command, is_group) in moves.into_iter().flat_map(|command| [(command, false), (command, true)]) {
+        let mut cluster = busy_mount(is_group);
+        for step in [command, "cleanup"] {
+            cluster.run(step);
+            assert_eq!(cluster.failure("a", "files"), "stop: ", "{command}");
+            assert!(serves(&cluster, 0), "{command}, {step}: {:?} {:?}", cluster.running, cluster.plan().actions);
+        }
+        assert_eq!(cluster.role("web", usize::from(command == "node standby a")), Role::Started);
+        cluster.exits_of_files.clear();
+        cluster.run("cleanup");
+        assert!(serves(&cluster, 1) && cluster.fenced.is_empty(), "{command}: {:?}", cluster.running);
+    }
+}
+
+#[test]
+fn refused_stop_is_repeated_without_quorum_after_a_demotion_and_at_a_shutdown() {
+    let mut cluster = busy_mount(false);
+    cluster.run("node standby a");
+    let changes: [fn(&mut Status); 3] = [
+        |status| status.has_quorum = false,
+        |status| _ = status.nodes.get_mut("a").unwrap().attributes.insert("shutdown".into(), "1".into()),
+        |status| {
+            let records = status.nodes.get_mut("a").unwrap().history.get_mut("data").unwrap();
+            records.iter_mut().rfind(|it| it.code == code::PROMOTED).unwrap().code = code::OK;
+        },
+    ];
+    for change in changes {
+        let mut status = effective::status(&cluster.state, true);
+        change(&mut status);
+        let plan = schedule(&effective::configuration(&cluster.state), &status, Timestamp(0));
+        for service in ["db", "files"] {
+            assert!(plan.actions.iter().any(|it| it.task == Task::Stop && it.service == service), "{:?}", plan.actions);
+        }
+    }
+}
+
+#[test]
+fn refused_stop_fences_the_node_if_the_mount_has_failed_or_on_fail_says_so() {
+    let mut failed = busy_mount(false);
+    failed.change_and_settle(|it| {
+        it.exits_of_files.insert("monitor", code::FAILED);
+        it.now = it.now + Duration::from_secs(60);
+    });
+    let mut configured = busy_mount(false);
+    configured.run("resource op add files stop on-fail=fence\nnode standby a");
+    assert_eq!([failed.fenced, configured.fenced], [["a"], ["a"]]);
 }
 
 const WEB: &str = "resource create web ocf:lab:model\nconstraint location web prefers a=10";

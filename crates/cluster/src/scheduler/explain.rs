@@ -22,6 +22,7 @@ impl Scheduler<'_> {
         let part = self.find_part(service)?;
         self.replay_histories();
         self.select_fence_targets();
+        self.keep_busy_resources();
         self.compute_location_scores();
         let leaf = self.leaves(part).first().copied().unwrap_or(part);
         let initial_scores = self[leaf].scores.clone();

@@ -154,6 +154,14 @@ impl Scheduler<'_> {
                     replay = HistoryReplay::default();
                     self.add_score_recursively(self.part_to_ban(part), node, Score::NEVER);
                 }
+                _ if self.is_refused_stop(part, record) => {
+                    replay.role = Role::Started;
+                    self[part].is_failure_ignored = true;
+                    // The record stays in the history after a later stop or start.
+                    if records.iter().rfind(|it| it.interval.is_zero()) == Some(record) {
+                        self.refused_stops.push((part, node));
+                    }
+                }
                 class => {
                     last_failure = Some(record);
                     self.apply_failure(part, node, record, class, &mut replay);

@@ -24,7 +24,8 @@ pub(super) struct LocationScore<'a> {
 impl<'a> Scheduler<'a> {
     /// Computes the initial node scores of all parts.
     pub(super) fn compute_location_scores(&mut self) {
-        self.location_scores = self.all_location_scores();
+        let applies = |it: &LocationScore<'_>| it.score.may_run() || !self.is_kept_on(it.service, it.node);
+        self.location_scores = self.all_location_scores().into_iter().filter(applies).collect();
         for LocationScore { service, node, score, is_for_promoted, discovery, .. } in self.location_scores.clone() {
             if let Some(part) = self.find_part(service).filter(|_| !is_for_promoted) {
                 self.apply_location_score(part, node, score, discovery);

@@ -10,6 +10,7 @@
 //! ```
 
 mod action_graph;
+mod busy;
 mod capacity;
 mod colocation;
 mod expand;
@@ -61,6 +62,10 @@ pub(super) struct Scheduler<'a> {
     location_scores: Vec<LocationScore<'a>>,
     /// Fail counts to clear because the service's configuration has changed since it failed.
     failcounts_to_clear: Vec<(PartIndex, NodeIndex)>,
+    /// The resources whose stop was refused, each with its node (`busy`).
+    refused_stops: Vec<(PartIndex, NodeIndex)>,
+    /// The outermost resources that stay on a node for that reason.
+    kept_on: BTreeSet<(PartIndex, NodeIndex)>,
     steps: ActionGraph,
 }
 
@@ -87,6 +92,8 @@ impl<'a> Scheduler<'a> {
             colocations,
             location_scores,
             failcounts_to_clear,
+            refused_stops: Vec::new(),
+            kept_on: BTreeSet::new(),
             steps,
         };
         scheduler.expand();
@@ -97,6 +104,7 @@ impl<'a> Scheduler<'a> {
     pub(super) fn run(mut self) -> Plan {
         self.replay_histories();
         self.select_fence_targets();
+        let standby_nodes = self.keep_busy_resources();
         self.compute_location_scores();
         for (part, node) in std::mem::take(&mut self.failcounts_to_clear) {
             self.schedule_clear_failcount(part, node);
@@ -116,6 +124,7 @@ impl<'a> Scheduler<'a> {
         self.settle();
         self.drop_needless_reloads();
         self.settle_migrations(&roots);
+        standby_nodes.into_iter().for_each(|node| self[node].is_standby = true);
         self.into_plan()
     }
 

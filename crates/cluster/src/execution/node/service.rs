@@ -12,6 +12,7 @@ use crate::digest;
 use crate::execution::in_flight::InFlight;
 use crate::history::Report;
 use crate::status::{OperationRecord, ParameterDigests, code};
+use crate::volume_users::is_mount_or_disk;
 use shimai_model::time::Instant;
 
 /// How long to wait for a call beyond its timeout. The agent runner kills it at the timeout, which takes a moment.
@@ -79,6 +80,8 @@ pub(super) struct ServiceOperations {
     /// The agent and parameters of the start. The stop uses them too, even if the configuration has changed.
     started: Option<(String, BTreeMap<String, String>)>,
     activity: Activity,
+    /// Whether the last start or monitor has failed. The next stop is then a recovery, which the agent cannot refuse.
+    has_failed: bool,
 }
 
 /// The operation name under which a result is recorded. A successful reload counts as a start with the new parameters.
@@ -194,8 +197,11 @@ impl ServiceOperations {
 
     pub(super) fn on_call_ended(&mut self, context: &mut NodeContext<'_>, reply: AgentResult) {
         let Some(running) = self.running.take() else { return };
+        if matches!(running.call.operation.as_str(), "start" | "monitor") {
+            self.has_failed = running.has_timed_out || reply.code != Some(code::OK);
+        }
         if !running.has_timed_out {
-            let reply = self.activity.interpret(&running.call, reply);
+            let reply = self.interpret(&running.call, reply);
             self.update_start_parameters(&running.call, reply.code);
             self.activity = self.activity.after(&running.call, reply.code);
             self.report_if_changed(context, &running, reply);
@@ -204,6 +210,24 @@ impl ServiceOperations {
         if let Some(monitor) = self.recurring.values_mut().find(|monitor| monitor.run == Some(running.number)) {
             (monitor.run, monitor.due) = (None, context.now + monitor.call.interval);
         }
+    }
+
+    /// The result to report for an agent's reply.
+    fn interpret(&self, call: &AgentCall, reply: AgentResult) -> AgentResult {
+        match reply.code == Some(code::BUSY) && is_mount_or_disk(&call.agent) {
+            true if self.has_failed => self.activity.interpret(call, AgentResult { code: Some(code::FAILED), ..reply }),
+            true => reply,
+            false => self.activity.interpret(call, reply),
+        }
+    }
+
+    /// Restarts the timeout of the running call, if it has this number and `may_extend` accepts it.
+    pub(super) fn extend(&mut self, now: Instant, number: i64, may_extend: &dyn Fn(&AgentCall) -> bool) -> bool {
+        let running =
+            self.running.as_mut().filter(|it| it.number == number && !it.has_timed_out && may_extend(&it.call));
+        let Some(running) = running else { return false };
+        running.deadline = now + running.call.timeout + GRACE;
+        true
     }
 
     /// Updates the remembered start parameters from a call's result.

@@ -102,6 +102,20 @@ impl Scenario {
 }
 
 #[test]
+fn extended_call_times_out_one_timeout_after_its_last_extension() {
+    let mut scenario = Scenario::new();
+    scenario.request_call("files", "stop", 0);
+    assert!(scenario.executor.extend(at(15), 1, &|_| true));
+    assert!(!scenario.executor.extend(at(16), 1, &|_| false) && !scenario.executor.extend(at(16), 2, &|_| true));
+    for (now, has_timed_out) in [(39, false), (40, true)] {
+        scenario.now = now;
+        scenario.handle(Event::Tick);
+        assert_eq!(scenario.last_report().is_some(), has_timed_out);
+    }
+    assert!(!scenario.executor.extend(at(41), 1, &|_| true));
+}
+
+#[test]
 fn operations_are_serial_per_service_and_parallel_across_services() {
     let mut scenario = Scenario::new();
     scenario.request_call("web", "start", 0);

@@ -1,0 +1,107 @@
+//! Keeps a service where it is after its `mount` or `disk` has refused to stop.
+//!
+//! Those agents exit with `BUSY` if a planned stop cannot finish and the volume is still usable on the node. Pacemaker's
+//! responses to a failed stop would lose the cached data: fencing, or blocking one resource while the volume is demoted.
+//! Instead, the resource and what it needs are unmanaged until a cleanup, and what depends on them runs on that node again,
+//! even in standby.
+//!
+//! A node that must give the volume up keeps nothing: it has no quorum, is shutting down, or is no longer Primary. The stop
+//! is planned again then.
+
+use std::collections::BTreeSet;
+
+use super::Scheduler;
+use super::node_info::NodeIndex;
+use super::part::PartIndex;
+use crate::configuration::{NoQuorum, Role, ServiceKind};
+use crate::dependencies::{Dependencies, ResourceIndex};
+use crate::plan::Reason;
+use crate::score::Score;
+use crate::status::{OperationRecord, code};
+use crate::volume_users;
+
+impl Scheduler<'_> {
+    /// Whether the record is a refused stop, for which the operator has not configured another response.
+    pub(super) fn is_refused_stop(&self, part: PartIndex, record: &OperationRecord) -> bool {
+        record.operation == "stop"
+            && record.code == code::BUSY
+            && matches!(&self[part].source.kind, ServiceKind::Primitive(it) if volume_users::is_mount_or_disk(&it.agent))
+            && self[part].operations().iter().all(|it| it.name != "stop" || it.on_fail.is_none())
+    }
+
+    /// Keeps the busy resources on their nodes. Returns the nodes whose standby it has replaced by bans for that purpose.
+    pub(super) fn keep_busy_resources(&mut self) -> Vec<NodeIndex> {
+        let mut standby_nodes = Vec::new();
+        for node in self.nodes() {
+            let refused = self.refused_stops.iter().filter(|(part, at)| *at == node && self.may_stay(*part, node));
+            let busy: Vec<PartIndex> = refused.map(|(part, _)| *part).collect();
+            if busy.is_empty() {
+                continue;
+            }
+            let staying = self.keep_on(node, &busy);
+            if std::mem::take(&mut self[node].is_standby) {
+                standby_nodes.push(node);
+                for part in self.all_parts() {
+                    if !staying.contains(&self.root(part)) {
+                        self.add_score(part, node, Score::NEVER);
+                    }
+                }
+            }
+        }
+        standby_nodes
+    }
+
+    fn may_stay(&self, part: PartIndex, node: NodeIndex) -> bool {
+        let providers = volume_users::providers(self.configuration);
+        let uses = volume_users::uses(self.configuration).into_iter().filter(|it| it.user == self[part].source.id);
+        let serves = |it: &PartIndex| {
+            let has_role = self[*it].role == Role::Promoted || !self.can_be_promoted(*it);
+            has_role && self.works_on(*it, node)
+        };
+        self[node].is_online
+            && !self[node].is_unclean
+            && !self[node].is_shutting_down
+            && (self.status.has_quorum || self.no_quorum_policy() == NoQuorum::Freeze)
+            && self.works_on(part, node)
+            && uses.filter_map(|it| providers.get(&it.resource)).all(|it| self.parts_named(it).iter().any(serves))
+    }
+
+    fn works_on(&self, part: PartIndex, node: NodeIndex) -> bool {
+        self[part].running_on == [node] && !self[part].is_failed
+    }
+
+    /// Makes the busy resources and what they need unmanaged. Returns the outermost resources that may run on the node.
+    fn keep_on(&mut self, node: NodeIndex, busy: &[PartIndex]) -> BTreeSet<PartIndex> {
+        let resources = ResourceIndex::of(self.configuration);
+        let sources: Vec<_> = busy.iter().map(|part| self[*part].source).collect();
+        let ids: Vec<&str> = sources.iter().map(|source| source.id.as_str()).collect();
+        let needed = Dependencies::of_orders(self.configuration, &resources).needed_by(&ids);
+        let mut kept = BTreeSet::new();
+        for part in self.primitives() {
+            if busy.contains(&part) {
+                self[part].stop_reason = Some(Reason::Blocked);
+            } else if !needed.contains(self[part].source.id.as_str()) || !self.works_on(part, node) {
+                continue;
+            }
+            self[part].is_managed = false;
+            self.add_score(part, node, Score::ALWAYS);
+            kept.insert(self.root(part));
+        }
+        self.kept_on.extend(kept.iter().map(|root| (*root, node)));
+        let colocations = Dependencies::of_colocations(self.configuration, &resources);
+        let mut staying = kept.clone();
+        for root in self.all_parts().filter(|part| self[*part].parent.is_none()) {
+            let primaries = colocations.needed_by(&[self[root].name()]);
+            let primaries: BTreeSet<PartIndex> = primaries.into_iter().filter_map(|id| self.find_part(id)).collect();
+            if kept.contains(&root) || !primaries.is_disjoint(&kept) {
+                staying.extend(primaries.into_iter().chain([root]));
+            }
+        }
+        staying
+    }
+
+    /// Whether a service is kept on a node, so that the constraint which was to move it away does not apply.
+    pub(super) fn is_kept_on(&self, service: &str, node: NodeIndex) -> bool {
+        self.find_part(service).is_some_and(|part| self.kept_on.contains(&(self.root(part), node)))
+    }
+}
