@@ -9,6 +9,9 @@ use shimai::{cli, daemon};
 fn main() -> ExitCode {
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();
+    if let Some(exit) = daemon::run_as_file_system_helper(&program) {
+        return exit;
+    }
     if Path::new(&program).ends_with(daemon::IN_CGROUP) {
         return daemon::run_in_cgroup(arguments);
     }

@@ -80,7 +80,8 @@ mod volume_definitions;
 mod volumes;
 
 pub use crate::manager::agents::{
-    DEVICE_TIMEOUT, GROW_DEVICES, IN_CGROUP, run_device_timeout, run_grow_devices, run_in_cgroup,
+    DEVICE_TIMEOUT, GROW_DEVICES, IN_CGROUP, run_as_file_system_helper, run_device_timeout, run_grow_devices,
+    run_in_cgroup,
 };
 pub use arguments::{Arguments, Invocation, TlsMode};
 pub use start::{run, run_invocation};

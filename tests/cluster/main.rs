@@ -41,6 +41,7 @@ mod machine;
 mod manual_failover;
 mod members;
 mod misconfiguration;
+mod mount_moves;
 mod mounts;
 mod moves;
 mod nbd_ports;

@@ -167,5 +167,9 @@ fn generated_commands_get_no_node_fenced() {
             cluster.assert_idle_and_not_fenced(&line);
         }
     }
+    // nbdfuse runs until its file is unmounted, and would outlive the test.
+    let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
+    let is_left = |line: &&str| cluster.lab.nodes.iter().any(|node| line.contains(&*node.run_dir().to_string_lossy()));
+    assert_eq!(mounts.lines().find(is_left), None, "a start with invalid parameters has attached a device");
     assert!(cluster.lab.is_primary(0), "{}", cluster.lab.summary());
 }

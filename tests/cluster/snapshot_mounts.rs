@@ -68,14 +68,17 @@ fn file_system_is_thawed_if_only_the_process_that_holds_the_freeze_is_killed() {
     let cluster = Machines::new();
     cluster.sh(2, CREATE);
     let primary = cluster.mounted();
-    cluster.sh(
-        primary,
-        r#"real=$(command -v fsfreeze); cp "$real" /srv/fsfreeze
-        printf '%s\n' '#!/bin/sh' '/srv/fsfreeze "$@" && { [ "$1" = --unfreeze ] || kill -KILL $PPID; }' >/srv/killer
-        chmod +x /srv/killer; mount --bind /srv/killer "$real""#,
-    );
-    let created = cluster.try_sh(2, "shimai snapshot create data lost");
-    assert!(cluster.try_sh(primary, "/srv/fsfreeze --unfreeze /srv/data").is_err(), "the file system stayed frozen");
+    // The helper blocks when it writes its marker. The test freezes in its place, and then kills it.
+    cluster.sh(primary, "mkdir -p /run/shimai/frozen; mkfifo /run/shimai/frozen/data");
+    let created = std::thread::scope(|scope| {
+        let creating = scope.spawn(|| cluster.try_sh(2, "shimai snapshot create data lost"));
+        // Only the helper that holds a freeze blocks signals.
+        let find_helper = "for pid in $(pgrep -r S -x shimai-fs); do ! grep -q 'SigBlk:.fff' /proc/$pid/status || echo $pid; done | grep .";
+        let helper = until("the helper waits", LONG, || cluster.try_sh(primary, find_helper));
+        cluster.sh(primary, &format!("fsfreeze --freeze /srv/data; kill -KILL {helper}"));
+        creating.join().unwrap()
+    });
+    assert!(cluster.try_sh(primary, "fsfreeze --unfreeze /srv/data").is_err(), "the file system stayed frozen");
     assert!(created.unwrap_err().contains("cannot freeze /srv/data"));
 }
 

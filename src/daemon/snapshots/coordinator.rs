@@ -9,7 +9,6 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::freeze::MountedFileSystem;
 use super::{MANAGER_STOPPED, Question, RETRY_DELAY, TOPIC, commit, engine_reply, wait_for_state};
 use crate::cluster::catalog::{self, Capture, DiskId, Snapshot, SnapshotState};
 use crate::cluster::state::ClusterState;
@@ -20,6 +19,7 @@ use crate::daemon::node::Node;
 use crate::daemon::running::RunningResource;
 use crate::engine::SnapshotRequest;
 use crate::manager::Manager;
+use crate::manager::agents::MountedFileSystem;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// The resource resumes writes by itself after this time.

@@ -12,7 +12,6 @@
 mod commands;
 mod coordinator;
 mod exports;
-mod freeze;
 mod part;
 mod resync;
 
@@ -32,8 +31,8 @@ use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 
 pub(super) use self::commands::{create, delete, perform};
-pub(super) use self::freeze::thaw_leftovers;
 pub(super) use self::resync::{perform_resync_handler, resync_problem};
+pub(super) use crate::manager::agents::thaw_leftovers;
 
 pub(super) const TOPIC: &str = "snapshot";
 

@@ -13,7 +13,7 @@ use crate::cluster::state::ClusterState;
 use crate::daemon::crash_point::crash_point;
 use crate::daemon::local_devices;
 use crate::manager::Device;
-use crate::manager::agents::mounted_at;
+use crate::manager::agents::{FileSystemError, mounted_at, sync_device};
 use crate::manager::program::{self, Program, ProgramExit};
 use crate::model::text::single_line;
 use crate::model::units::SECTOR_BYTES;
@@ -59,12 +59,12 @@ async fn attach_and_format(task: &VolumeTask, fs: &str) -> Result<(), String> {
     crash_point("format:begun");
     match fs {
         // A discard would give the preallocated space back to the pool.
-        "ext4" => run("mkfs.ext4", &["-q", "-F", "-E", "nodiscard"], &link).await?,
+        "ext4" => run("mkfs.ext4", &["-q", "-F", "-e", "remount-ro", "-E", "nodiscard"], &link).await?,
         "xfs" => run("mkfs.xfs", &["-q", "-f", "-K"], &link).await?,
         _ => return Err(format!("the file system {fs} is not supported")),
     }
-    // A thread of the daemon must not wait for I/O that the daemon itself serves.
-    run("sync", &[], &link).await
+    let synced = tokio::time::timeout(PROGRAM_TIMEOUT, sync_device(&link)).await;
+    synced.unwrap_or(Err(FileSystemError::TimedOut)).map_err(|error| error.to_string())
 }
 
 /// Removes the block device that was attached for mkfs, also after a crash.

@@ -11,10 +11,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::AgentHost;
+use super::call_timer::CallTimer;
 use super::disk::{VolumeDisk, create_link, unlink};
 use super::front_end::FrontEnd;
+use super::helper::Request;
 use super::script::{plain_environment, run_for_result};
-use super::volume_device::{Attached, no_nbd_driver, wait_until_free};
+use super::volume_device::{Attached, check_read, flush_device, no_nbd_driver, wait_until_free};
 use shimai_cluster::agent::AgentResult;
 use shimai_cluster::status::code;
 
@@ -100,9 +102,9 @@ impl Device {
     pub async fn detach(&self) -> Result<(), AgentResult> {
         if let Some(device) = nbd_client_device(&self.disk.file) {
             wait_until_free(&device, self.limit).await?;
-            // A process with a non-exclusive open may have dirty pages. Ignore a failed sync, since a dead device
-            // cannot be synced.
-            self.shell(r#"sync "$0"; nbd-client -d "$0""#, &[&device]).await?;
+            // A process with a non-exclusive open may have dirty pages.
+            flush_device(&device, self.limit).await?;
+            self.shell(r#"nbd-client -d "$0""#, &[&device]).await?;
         }
         // The device number may now be reused.
         let _ = ["nbd", "pid"].map(|extension| fs::remove_file(self.state_file(extension)));
@@ -116,10 +118,9 @@ impl Device {
     /// The device or its link is missing, or the volume cannot be read.
     pub async fn check(&self) -> Result<(), AgentResult> {
         let device = match nbd_client_device(&self.disk.file) {
-            Some(device) => self
-                .shell(r#"dd if="$0" of=/dev/null bs=4096 count=1 iflag=direct"#, &[&device])
-                .await
-                .map(|()| device)?,
+            Some(device) => {
+                check_read(Request::ReadDevice(device.clone()), device, &CallTimer::fixed(self.limit)).await?
+            }
             None => self.disk.monitor(self.limit).await?,
         };
         let is_named = self.name().and_then(|name| fs::read_link(name).ok()).is_some_and(|it| it == device);

@@ -26,6 +26,9 @@ use shimai_io::loop_device::backing_file;
 /// How long a search may take. It normally takes milliseconds.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The most users that a status line names.
+const NAMED_USERS_MAX: usize = 8;
+
 /// Limits the threads that abandoned searches can leave behind.
 static SEARCHES: Semaphore = Semaphore::const_new(16);
 
@@ -81,6 +84,12 @@ impl fmt::Display for DeviceUser {
     }
 }
 
+/// Names the first few users, for a status line.
+pub(super) fn describe(users: &BTreeSet<DeviceUser>) -> String {
+    let names = users.iter().take(NAMED_USERS_MAX).map(ToString::to_string);
+    names.chain((users.len() > NAMED_USERS_MAX).then(|| "...".to_owned())).collect::<Vec<_>>().join(", ")
+}
+
 /// The reason why the users of a device are unknown.
 #[derive(Debug, Error)]
 #[non_exhaustive]
@@ -126,6 +135,12 @@ impl DeviceTree {
     pub(super) fn has(&self, mount: &MountEntry) -> bool {
         // Btrfs reports a device number of its own.
         self.numbers.contains(&mount.device) || (mount.kind == "btrfs" && self.has_node(Path::new(&mount.source)))
+    }
+
+    /// The device numbers under which mount tables can list the file systems of the devices.
+    pub(super) fn file_systems(&self) -> Vec<DeviceNumber> {
+        let mounted = mount_tables().flat_map(|(_, table)| table).filter(|mount| self.has(mount));
+        mounted.map(|mount| mount.device).chain(self.numbers.iter().copied()).collect()
     }
 
     /// Lists the users, except for the mount at `expected` and the copies of it that other namespaces have inherited.

@@ -21,8 +21,12 @@ use nix::libc;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::call_timer::CallTimer;
 use super::growth::GROWABLE;
+use super::helper::{self, Request};
+use super::mount_table::mounts;
 use super::script::{plain_environment, run_for_output, run_for_result};
+use super::volume_device::{flush_within, still_in_use};
 use super::{AgentHost, TENURE, loop_device};
 use shimai_cluster::agent::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
@@ -54,7 +58,7 @@ pub(super) struct VolumeDisk {
 
 impl AgentHost {
     /// Runs an operation of the built-in agent `disk`.
-    pub(super) async fn run_disk(&self, call: &AgentCall) -> AgentResult {
+    pub(super) async fn run_disk(&self, call: &AgentCall, timer: &CallTimer) -> AgentResult {
         let parameter = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
         let Some(volume) = parameter("volume") else {
             return AgentResult::because(code::NOT_CONFIGURED, "disk needs the parameter \"volume\"");
@@ -70,8 +74,8 @@ impl AgentHost {
                 Ok(()) => disk.attach(Some(&link), call.timeout).await.and_then(|device| create_link(&link, &device)),
                 Err(why) => Err(why),
             },
-            "stop" => disk.detach(call.timeout).await.and_then(|()| unlink(&link)),
-            "monitor" => disk.monitor(call.timeout).await.map(|_| ()),
+            "stop" => disk.stop(call.timeout, timer).await.and_then(|()| unlink(&link)),
+            "monitor" => disk.monitor_within(timer).await.map(|_| ()),
             other => Err(AgentResult::because(code::UNIMPLEMENTED, format!("the disk agent does not support {other}"))),
         };
         done.map_or_else(|why| why, |()| AgentResult::of(code::OK))
@@ -106,6 +110,22 @@ impl AgentHost {
 }
 
 impl VolumeDisk {
+    /// Removes the device for the agent `disk`. If that fails on a node that may keep the volume, the stop is refused.
+    async fn stop(&self, limit: Duration, timer: &CallTimer) -> Result<(), AgentResult> {
+        self.fail_unless_served(limit).await?;
+        let stopped = async {
+            if let Some(device) = self.device()
+                && timer.may_take_time().await
+            {
+                flush_within(&device, timer).await?;
+            }
+            self.detach(timer.left()).await
+        };
+        let Err(failure) = stopped.await else { return Ok(()) };
+        let stays = self.device().is_some() && timer.may_take_time().await;
+        Err(if stays { AgentResult::because(code::BUSY, failure.reason) } else { failure })
+    }
+
     /// The loop device, if there is one.
     pub(super) fn loop_device(&self) -> Option<PathBuf> {
         loop_device::find(&self.file)
@@ -164,39 +184,26 @@ impl VolumeDisk {
     /// leave this node.
     pub(super) async fn detach_loop(&self, limit: Duration) -> Result<(), AgentResult> {
         let deadline = Instant::now() + limit;
+        let mut is_late = false;
         while let Some(device) = self.loop_device() {
-            let name = device.to_string_lossy().into_owned();
-            if !is_free(device).await {
-                if Instant::now() + POLL_INTERVAL >= deadline {
-                    return Err(AgentResult::because(code::FAILED, format!("{name} is still in use")));
-                }
-                sleep(POLL_INTERVAL).await;
-                continue;
+            if is_late {
+                return Err(still_in_use(&device).await);
             }
-            self.losetup(&["--detach", &name], deadline).await?;
+            // The kernel detaches a device that is still open only when it is closed.
+            if is_free(device.clone()).await {
+                self.losetup(&["--detach", &device.to_string_lossy()], deadline).await?;
+            }
             sleep(POLL_INTERVAL).await;
+            is_late = Instant::now() + POLL_INTERVAL >= deadline;
         }
-        if !self.is_mounted() {
-            return Ok(());
-        }
+        let Some(mount_point) = loop_device::mount_point(&self.file) else { return Ok(()) };
+        // nbdfuse runs, and keeps the volume open, for as long as any mount namespace has a copy of its mount.
+        let devices = mounts().iter().filter(|it| it.directory == mount_point).map(|it| it.device).collect();
+        let _ = timeout_at(deadline, helper::run(Request::Release { devices, home: None })).await;
         let file = self.file.to_string_lossy();
         let left = deadline.saturating_duration_since(Instant::now()).max(POLL_INTERVAL);
         let done = run_for_result(Path::new("/usr/bin/env"), &["umount", "--", &file], plain_environment(), left).await;
         if self.is_mounted() { Err(AgentResult { code: done.code.map(|_| code::FAILED), ..done }) } else { Ok(()) }
-    }
-
-    /// Checks that the loop device exists and the volume can be read, and returns the device.
-    pub(super) async fn monitor_loop(&self, limit: Duration) -> Result<PathBuf, AgentResult> {
-        let device = self.loop_device().ok_or_else(|| AgentResult::of(code::NOT_RUNNING))?;
-        // Read in a child process, which can be abandoned if the volume hangs.
-        let file = self.file.to_string_lossy();
-        let words = ["dd", "bs=4096", "count=1", "of=/dev/null", "status=none", &format!("if={file}")];
-        let read = run_for_result(Path::new("/usr/bin/env"), &words, plain_environment(), limit).await;
-        match read.code {
-            Some(code::OK) => Ok(device),
-            Some(_) => Err(AgentResult::because(code::FAILED, format!("the volume cannot be read: {}", read.reason))),
-            None => Err(read),
-        }
     }
 
     async fn losetup(&self, words: &[&str], deadline: Instant) -> Result<String, AgentResult> {

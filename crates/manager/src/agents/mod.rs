@@ -10,25 +10,27 @@
 //! ```
 //!
 //! Every call returns, at the latest shortly after its timeout. Only an unkillable process delays it, and
-//! `cluster::execution::node` then abandons the call.
+//! `cluster::execution::node` then abandons the call. `mount` and `disk` can extend their timeout (`call_timer`).
 //!
 //! Not here: when agents are called (`cluster::execution`), and their environment (`cluster::agent`).
 
+mod call_timer;
 mod checks;
 pub(super) mod device;
 mod device_timeout;
 mod device_users;
 mod disk;
 mod export_size;
+mod freeze;
 mod front_end;
 mod growth;
+mod helper;
 mod http;
 mod kernel_device;
 mod leftovers;
 mod local_devices;
 mod loop_device;
 mod mount;
-mod mount_probe;
 mod mount_table;
 mod mount_users;
 mod processes;
@@ -45,11 +47,15 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+use call_timer::CallTimer;
+pub(crate) use call_timer::Extender;
 pub use device_timeout::{DEVICE_TIMEOUT, run_device_timeout, start_device_timeout};
 pub use device_users::{DeviceUser, UsersError};
 pub use export_size::{ExportInfo, describe_export, open_export};
+pub use freeze::{FreezeError, Frozen, MountedFileSystem, thaw_leftovers};
 pub use front_end::{DEVICE_SOCKET, DeviceReply, DeviceRequest, DeviceTarget, FrontEnd};
 pub use growth::{GROW_DEVICES, grow_devices, run_grow_devices};
+pub use helper::{FileSystemError, run_as_file_system_helper};
 pub use kernel_device::KernelDevice;
 pub use local_devices::{LocalDevice, check_devices_outlive_daemon, fail_device, fail_devices, local_devices};
 pub use processes::{IN_CGROUP, run_in_cgroup};
@@ -58,7 +64,7 @@ use shimai_cluster::agent::name::AgentNameError;
 use shimai_cluster::agent::tools::Invocation;
 use shimai_cluster::agent::{AgentCall, AgentClass, AgentMetadata, AgentName, AgentResult, Native, native};
 use shimai_cluster::status::code;
-pub use volume_device::flush_device;
+pub use volume_device::{flush_device, sync_device};
 pub use volume_mounts::{mount_users, mounted_at, volume_users};
 
 // The names that release 0.1.0 used.
@@ -190,7 +196,11 @@ impl AgentHost {
 
     /// Runs one operation of an agent, and returns its result.
     pub async fn run(&self, call: &AgentCall) -> AgentResult {
-        let mut result = self.dispatch(call).await;
+        self.run_timed(call, &CallTimer::new(call, None)).await
+    }
+
+    async fn run_timed(&self, call: &AgentCall, timer: &CallTimer) -> AgentResult {
+        let mut result = self.dispatch(call, timer).await;
         // The reason becomes part of a line in the status and the timeline of every member.
         result.reason = shimai_model::text::single_line(&result.reason);
         self.remove_empty_cgroup(call);
@@ -202,7 +212,14 @@ impl AgentHost {
     /// Like [`AgentHost::run`], for a result that is recorded. It also lists the parameters that cannot change without a
     /// restart.
     pub async fn run_recorded(&self, call: &AgentCall) -> AgentResult {
-        let (result, non_reloadable_parameters) = tokio::join!(self.run(call), self.non_reloadable_parameters(call));
+        self.run_extensible(call, None).await
+    }
+
+    /// Like [`AgentHost::run_recorded`]. With `extender`, an agent that makes progress can ask for more time.
+    pub(crate) async fn run_extensible(&self, call: &AgentCall, extender: Option<Extender>) -> AgentResult {
+        let timer = CallTimer::new(call, extender);
+        let (result, non_reloadable_parameters) =
+            tokio::join!(self.run_timed(call, &timer), self.non_reloadable_parameters(call));
         AgentResult { fixed: non_reloadable_parameters.filter(|_| result.code == Some(code::OK)), ..result }
     }
 
@@ -217,7 +234,7 @@ impl AgentHost {
         AgentMetadata::parse(&text).ok()?.fixed(&call.parameters)
     }
 
-    async fn dispatch(&self, call: &AgentCall) -> AgentResult {
+    async fn dispatch(&self, call: &AgentCall, timer: &CallTimer) -> AgentResult {
         let name = match call.name() {
             Ok(name) => name,
             Err(error) => return AgentResult::because(code::NOT_CONFIGURED, error.to_string()),
@@ -233,8 +250,8 @@ impl AgentHost {
             AgentClass::Nagios | AgentClass::Native(Native::Exec | Native::Http | Native::Tcp | Native::Sql) => {
                 self.run_checked(&name, call).await
             }
-            AgentClass::Native(Native::Mount) => self.run_mount(call).await,
-            AgentClass::Native(Native::Disk) => self.run_disk(call).await,
+            AgentClass::Native(Native::Mount) => Box::pin(self.run_mount(call, timer)).await,
+            AgentClass::Native(Native::Disk) => Box::pin(self.run_disk(call, timer)).await,
             AgentClass::Native(Native::Volume | Native::Vip) | AgentClass::Stonith => AgentResult::because(
                 code::UNIMPLEMENTED,
                 format!("{name} is built into the daemon and cannot be run as a program"),

@@ -1,42 +1,31 @@
 //! The built-in agent `mount`, which mounts a file system.
 //!
-//! If the file system is busy on a stop, its users get SIGTERM, and SIGKILL after a third of the timeout. It is never
-//! unmounted lazily, because two nodes could then write to the device. If it stays mounted, the stop fails, and the
-//! manager handles that.
-//!
 //! With a replicated volume instead of a device, the agent also attaches and detaches the block device.
 
-use std::collections::BTreeSet;
+mod stop;
+
 use std::fs;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::{major, minor};
-use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::AgentHost;
+use super::call_timer::CallTimer;
 use super::checks::write_marker;
-use super::disk::VolumeDisk;
-use super::mount_probe::probe;
+use super::disk::{VolumeDisk, is_free};
+use super::helper::{self, Reply, Request};
 use super::mount_table::{MountEntry, mounts};
-use super::mount_users::{MountUser, users};
 use super::script::{plain_environment, run_for_result};
 use shimai_cluster::agent::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
 
-/// The time that users get to exit between attempts to unmount.
-const UNMOUNT_INTERVAL: Duration = Duration::from_millis(250);
+/// The monitor depth from which the probe also writes, as in `ocf:heartbeat:Filesystem`.
+const WRITE_DEPTH: u32 = 20;
 
-/// The part of a stop's timeout that is reserved for reporting the processes that blocked it.
-const TIMEOUT_RESERVE: Duration = Duration::from_secs(1);
-
-/// A device is blank if this many leading bytes are zero. Every file system and partition table writes a signature
-/// there.
-const BLANK_BYTES: usize = 1 << 20;
+/// The highest exit code of e2fsck that means that no errors are left.
+const FSCK_REPAIRED: u8 = 3;
 
 /// The parameters of a `mount` resource.
 struct MountParameters<'a> {
@@ -50,16 +39,19 @@ struct MountParameters<'a> {
     owner: Option<&'a str>,
     /// A file that exists from this agent's mount until its unmount.
     marker: &'a Path,
+    /// The volume that `device` presents, if the resource names one.
+    disk: Option<&'a VolumeDisk>,
+    timer: &'a CallTimer,
 }
 
 impl AgentHost {
-    pub(super) async fn run_mount(&self, call: &AgentCall) -> AgentResult {
+    pub(super) async fn run_mount(&self, call: &AgentCall, timer: &CallTimer) -> AgentResult {
         let parameter = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
         let marker = self.marker_path(&call.service);
         match (parameter("device"), parameter("volume")) {
-            (Some(device), None) => run(call, device, &marker).await,
+            (Some(_), None) => run(call, None, &marker, timer).await,
             (None, Some(volume)) => match self.disk_for(volume, call) {
-                Ok(disk) => run_on_disk(call, &disk, &marker).await,
+                Ok(disk) => run(call, Some(&disk), &marker, timer).await,
                 Err(why) => why,
             },
             _ => AgentResult::because(
@@ -70,32 +62,21 @@ impl AgentHost {
     }
 }
 
-/// The disk is there before the file system, and goes after it.
-async fn run_on_disk(call: &AgentCall, disk: &VolumeDisk, marker: &Path) -> AgentResult {
-    let started_at = Instant::now();
-    let left = || call.timeout.saturating_sub(started_at.elapsed()).max(UNMOUNT_INTERVAL);
-    let device = match call.operation.as_str() {
+/// Returns the volume's device for an operation. The path is empty if there is no device, and the operation needs none.
+async fn volume_device(call: &AgentCall, disk: &VolumeDisk, timer: &CallTimer) -> Result<PathBuf, AgentResult> {
+    match call.operation.as_str() {
         "start" => disk.attach(None, call.timeout).await,
-        "monitor" => disk.monitor(call.timeout).await,
+        "monitor" => disk.monitor_within(timer).await,
         // Unmounting would wait for a device that has no daemon.
         "stop" => {
             let device = disk.device().unwrap_or_default();
             disk.fail_unless_served(call.timeout).await.map(|()| device)
         }
         _ => Ok(disk.device().unwrap_or_default()),
-    };
-    let device = match device {
-        Ok(device) => device.to_string_lossy().into_owned(),
-        Err(why) => return why,
-    };
-    let done = run(&AgentCall { timeout: left(), ..call.clone() }, &device, marker).await;
-    if call.operation != "stop" || done.code != Some(code::OK) {
-        return done;
     }
-    disk.detach(left()).await.map_or_else(|why| why, |()| done)
 }
 
-async fn run(call: &AgentCall, device: &str, marker: &Path) -> AgentResult {
+async fn run(call: &AgentCall, disk: Option<&VolumeDisk>, marker: &Path, timer: &CallTimer) -> AgentResult {
     let parameter = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
     let Some(directory) = parameter("directory") else {
         return AgentResult::because(code::NOT_CONFIGURED, "mount needs the parameter \"directory\"");
@@ -104,18 +85,24 @@ async fn run(call: &AgentCall, device: &str, marker: &Path) -> AgentResult {
         let words = format!("invalid directory={directory:?}: expected an absolute path other than /");
         return AgentResult::because(code::NOT_CONFIGURED, words);
     }
-    // The mount table has canonical paths.
-    let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.trim_end_matches('/').into());
     let may_mkfs = parameter("mkfs").is_some_and(|value| matches!(value, "true" | "yes" | "on" | "1"));
     let (kind, options, owner) = (parameter("fstype"), parameter("options"), parameter("owner"));
     if may_mkfs && kind.is_none() {
         return AgentResult::because(code::NOT_CONFIGURED, "mkfs=true needs the parameter \"fstype\"");
     }
-    let wanted = MountParameters { device, directory, kind, options, may_mkfs, owner, marker };
+    // The device is attached only now: after a start with invalid parameters, no stop would detach it.
+    let device = match disk {
+        Some(disk) => match volume_device(call, disk, timer).await {
+            Ok(device) => device.to_string_lossy().into_owned(),
+            Err(why) => return why,
+        },
+        None => parameter("device").unwrap_or_default().to_owned(),
+    };
+    // The mount table has canonical paths.
+    let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.trim_end_matches('/').into());
+    let wanted = MountParameters { device: &device, directory, kind, options, may_mkfs, owner, marker, disk, timer };
     match call.operation.as_str() {
-        "start" => wanted.start(call.timeout).await,
-        // A mistyped directory such as /home must not get its file system unmounted and its users killed.
-        "stop" if wanted.is_foreign() => AgentResult::of(code::OK),
+        "start" => wanted.start().await,
         "monitor" if wanted.is_foreign() => AgentResult::of(code::NOT_RUNNING),
         "stop" => wanted.stop(call.timeout).await,
         "monitor" => wanted.monitor(call).await,
@@ -124,7 +111,7 @@ async fn run(call: &AgentCall, device: &str, marker: &Path) -> AgentResult {
 }
 
 impl MountParameters<'_> {
-    async fn start(&self, limit: Duration) -> AgentResult {
+    async fn start(&self) -> AgentResult {
         match self.current_mount() {
             Some(mounted) if self.is_ours(&mounted) => return AgentResult::of(code::OK),
             Some(mounted) => return self.occupied_error(&mounted),
@@ -136,49 +123,94 @@ impl MountParameters<'_> {
         if let Err(error) = write_marker(self.marker) {
             return AgentResult::because(code::FAILED, format!("{}: {error}", self.marker.display()));
         }
-        let is_new = match self.mkfs_if_blank(limit).await {
-            Ok(is_new) => is_new,
-            Err(why) => return why,
+        let mounted = async {
+            let is_new = self.prepare().await?;
+            self.mount().await.map(|()| is_new)
         };
+        match (mounted.await, self.owner) {
+            (Ok(true), Some(owner)) => {
+                self.run_program(&["chown", "--", owner, &self.directory.to_string_lossy()]).await
+            }
+            (Ok(_), _) => AgentResult::of(code::OK),
+            (Err(why), _) => why,
+        }
+    }
+
+    async fn mount(&self) -> Result<(), AgentResult> {
         let directory = self.directory.to_string_lossy();
         let kind = self.kind.map(|kind| ["-t", kind]);
         let options = self.options.map(|options| ["-o", options]);
         let mut words: Vec<&str> = ["mount"].into_iter().chain(kind.into_iter().chain(options).flatten()).collect();
         words.extend(["--", self.device, &directory]);
-        let done = run_for_result(Path::new("/usr/bin/env"), &words, plain_environment(), limit).await;
+        let done = self.run_program(&words).await;
         match done.code {
-            Some(code::OK) if self.current_mount().is_some() => self.set_owner(is_new, limit).await,
-            Some(_) => AgentResult::because(code::FAILED, done.reason),
-            None => done,
+            Some(code::OK) if self.current_mount().is_some() => Ok(()),
+            Some(_) => Err(AgentResult::because(code::FAILED, done.reason)),
+            None => Err(done),
         }
     }
 
-    /// Creates a file system if `mkfs` is set and the device is blank. Returns whether it did.
-    async fn mkfs_if_blank(&self, limit: Duration) -> Result<bool, AgentResult> {
-        let (true, Some(kind)) = (self.may_mkfs, self.kind) else { return Ok(false) };
-        let device = self.device.to_owned();
-        let checked = timeout(limit, spawn_blocking(move || is_blank(Path::new(&device)))).await;
-        match checked {
-            Ok(Ok(Ok(false))) => return Ok(false),
-            Ok(Ok(Ok(true))) => {}
-            Ok(Ok(Err(error))) => return Err(AgentResult::because(code::FAILED, format!("{}: {error}", self.device))),
-            _ => return Err(AgentResult::none(format!("{} is not responding", self.device))),
+    /// Creates a file system if `mkfs` is set and the device is blank, and repairs a volume's ext4 that is marked as
+    /// damaged. Returns whether the file system is new.
+    async fn prepare(&self) -> Result<bool, AgentResult> {
+        // Another node may have a shared device mounted, but only this node can write to a volume.
+        let may_repair =
+            self.disk.is_some() && self.kind.is_none_or(|it| it.starts_with("ext")) && !self.wants_read_only();
+        if !self.may_mkfs && !may_repair {
+            return Ok(false);
         }
+        let inspected = self.timer.wait(self.device.as_ref(), helper::run(Request::Inspect(self.device.into()))).await;
+        match (inspected.ok_or_else(|| self.no_response())?, self.kind) {
+            (Ok(Reply::Blank), Some(kind)) if self.may_mkfs => self.mkfs(kind).await.map(|()| true),
+            (Ok(Reply::Damaged), _) if may_repair => self.repair().await.map(|()| false),
+            (Ok(_), _) => Ok(false),
+            (Err(error), _) => Err(AgentResult::because(code::FAILED, format!("{}: {error}", self.device))),
+        }
+    }
+
+    async fn mkfs(&self, kind: &str) -> Result<(), AgentResult> {
         tracing::warn!(device = self.device, kind, "the device is blank; creating a file system");
-        let words = ["mkfs", "-t", kind, self.device];
-        let created = run_for_result(Path::new("/usr/bin/env"), &words, plain_environment(), limit).await;
+        let options: &[&str] = if kind == "ext4" { &["-e", "remount-ro"] } else { &[] };
+        let created = self.run_program(&[&["mkfs", "-t", kind][..], options, &[self.device]].concat()).await;
         if created.code == Some(code::OK) {
-            Ok(true)
+            Ok(())
         } else {
             Err(AgentResult { code: created.code.map(|_| code::FAILED), ..created })
         }
     }
 
-    /// Gives a new file system to `owner`, if that is set. Otherwise it belongs to root.
-    async fn set_owner(&self, is_new: bool, limit: Duration) -> AgentResult {
-        let (true, Some(owner)) = (is_new, self.owner) else { return AgentResult::of(code::OK) };
-        let directory = self.directory.to_string_lossy();
-        run_for_result(Path::new("/usr/bin/env"), &["chown", "--", owner, &directory], plain_environment(), limit).await
+    /// Makes the repairs that are safe without an operator, as at a boot.
+    async fn repair(&self) -> Result<(), AgentResult> {
+        if !is_free(self.device.into()).await {
+            return Err(AgentResult::because(code::FAILED, format!("{} is still in use", self.device)));
+        }
+        tracing::warn!(device = self.device, "the file system is marked as damaged; running e2fsck -p");
+        let checked = self.run_program(&["e2fsck", "-p", self.device]).await;
+        if checked.code.is_some_and(|exit| exit <= FSCK_REPAIRED) {
+            return Ok(());
+        }
+        let (volume, reason) = (self.disk.map_or("", |disk| disk.resource.as_str()), checked.reason);
+        let text = format!(
+            "the file system of {volume} is damaged, and `e2fsck -p` has not repaired it ({reason}); take a snapshot, \
+             run `shimai attach-device {volume}` on the Primary, and run e2fsck on that device"
+        );
+        Err(AgentResult::because(code::FAILED, text))
+    }
+
+    async fn run_program(&self, words: &[&str]) -> AgentResult {
+        let run = |limit| run_for_result(Path::new("/usr/bin/env"), words, plain_environment(), limit);
+        // Only a volume's program may be abandoned: the device cannot be detached while that program has it.
+        if self.disk.is_none() {
+            return run(self.timer.left()).await;
+        }
+        self.timer
+            .wait(self.device.as_ref(), run(self.timer.left_at_most()))
+            .await
+            .unwrap_or_else(|| self.no_response())
+    }
+
+    fn no_response(&self) -> AgentResult {
+        AgentResult::none(format!("{} is not responding", self.device))
     }
 
     async fn monitor(&self, call: &AgentCall) -> AgentResult {
@@ -191,46 +223,32 @@ impl MountParameters<'_> {
                 AgentResult::because(code::FAILED, words)
             }
             Some(mounted) => {
-                let probed = probe(&mounted, call.check_level.as_deref(), call.timeout).await;
+                let probed = self.probe(&mounted, call).await;
                 // After an unmount, the probe has tested the directory below.
                 if self.current_mount().is_some() { probed } else { AgentResult::of(code::NOT_RUNNING) }
             }
         }
     }
 
-    async fn stop(&self, limit: Duration) -> AgentResult {
-        let started_at = Instant::now();
-        let deadline = started_at + limit.saturating_sub(TIMEOUT_RESERVE).max(limit / 2);
-        let mut signalled: BTreeSet<i32> = BTreeSet::new();
-        loop {
-            // Unmount nested mounts first.
-            let mut reason = String::new();
-            for mounted in mounts().into_iter().rev().filter(|other| other.directory.starts_with(&self.directory)) {
-                let directory = mounted.directory.to_string_lossy().into_owned();
-                let left = deadline.saturating_duration_since(Instant::now()).max(UNMOUNT_INTERVAL);
-                let words = ["umount", "--", &directory];
-                reason = run_for_result(Path::new("/usr/bin/env"), &words, plain_environment(), left).await.reason;
+    /// Checks the file system with real I/O. In the mount table, ext4 and XFS stay `rw` after they have shut down.
+    async fn probe(&self, mounted: &MountEntry, call: &AgentCall) -> AgentResult {
+        let source = Path::new(&mounted.source);
+        let is_device =
+            source.starts_with("/dev") && fs::metadata(source).is_ok_and(|it| it.file_type().is_block_device());
+        let depth: u32 = call.check_level.as_ref().and_then(|depth| depth.parse().ok()).unwrap_or(0);
+        let request = Request::Probe {
+            directory: self.directory.clone(),
+            device: is_device.then(|| source.into()),
+            syncs: !mounted.is_read_only,
+            writes: !mounted.is_read_only && depth >= WRITE_DEPTH,
+        };
+        let (directory, limit) = (self.directory.display(), call.timeout);
+        match self.timer.wait(source, helper::run(request)).await {
+            Some(Ok(_)) => AgentResult::of(code::OK),
+            Some(Err(reason)) => {
+                AgentResult::because(code::FAILED, format!("the file system at {directory} has failed: {reason}"))
             }
-            if self.current_mount().is_none() {
-                let _ = fs::remove_file(self.marker);
-                return AgentResult::of(code::OK);
-            }
-            let directory = self.directory.clone();
-            let checked = timeout_at(deadline, spawn_blocking(move || users(&directory))).await;
-            let users = checked.ok().and_then(Result::ok).unwrap_or_default();
-            if Instant::now() >= deadline {
-                return AgentResult::because(code::FAILED, busy_message(&users, &reason));
-            }
-            let is_graceful = started_at.elapsed() < limit / 3;
-            for MountUser { process, name } in &users {
-                let is_new = signalled.insert(process.as_raw());
-                let signal = if is_graceful { Signal::SIGTERM } else { Signal::SIGKILL };
-                if is_new || !is_graceful {
-                    tracing::warn!(%process, name, directory = %self.directory.display(), "{signal}: the process uses the file system that must be unmounted");
-                    let _ = kill(*process, signal);
-                }
-            }
-            sleep(UNMOUNT_INTERVAL).await;
+            None => AgentResult::none(format!("the file system at {directory} has not responded within {limit:?}")),
         }
     }
 
@@ -244,14 +262,18 @@ impl MountParameters<'_> {
         !self.marker.exists() && !mounts().iter().any(|it| it.directory == self.directory && self.is_ours(it))
     }
 
-    fn is_ours(&self, mounted: &MountEntry) -> bool {
+    fn device_path(&self) -> io::Result<PathBuf> {
         let by_name = |dir: &str, name: &str| fs::canonicalize(Path::new(dir).join(name.trim_matches('"')));
-        let path = match self.device.split_once('=') {
+        match self.device.split_once('=') {
             Some(("UUID", name)) => by_name("/dev/disk/by-uuid", name),
             Some(("LABEL", name)) => by_name("/dev/disk/by-label", name),
             Some(("PARTUUID", name)) => by_name("/dev/disk/by-partuuid", name),
             _ => fs::canonicalize(self.device),
-        };
+        }
+    }
+
+    fn is_ours(&self, mounted: &MountEntry) -> bool {
+        let path = self.device_path();
         let device = path.as_ref().ok().and_then(|path| fs::metadata(path).ok());
         let number = device.filter(|file| file.file_type().is_block_device()).map(|file| file.rdev());
         mounted.source == self.device
@@ -272,37 +294,5 @@ impl MountParameters<'_> {
     fn occupied_error(&self, mounted: &MountEntry) -> AgentResult {
         let words = format!("{} is mounted at {}, not {}", mounted.source, self.directory.display(), self.device);
         AgentResult::because(code::FAILED, words)
-    }
-}
-
-fn busy_message(users: &[MountUser], reason: &str) -> String {
-    let users: Vec<String> = users.iter().map(|user| format!("{} ({})", user.name, user.process)).collect();
-    match users.as_slice() {
-        [] => format!("cannot unmount it, although no process uses it: {reason}"),
-        users => format!("it is still used by {}", users.join(", ")),
-    }
-}
-
-/// Whether the first `BLANK_BYTES` of the device are all zero.
-fn is_blank(device: &Path) -> io::Result<bool> {
-    let mut beginning = Vec::new();
-    fs::File::open(device)?.take(BLANK_BYTES as u64).read_to_end(&mut beginning)?;
-    Ok(!beginning.is_empty() && beginning.iter().all(|byte| *byte == 0))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_device_without_a_signature_is_blank() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let is_blank = || is_blank(file.path()).unwrap();
-        assert!(!is_blank(), "nothing can be read");
-        file.as_file().set_len(4 << 20).unwrap();
-        assert!(is_blank());
-        // The offset of the btrfs signature. Other file systems have theirs earlier.
-        std::os::unix::fs::FileExt::write_all_at(file.as_file(), b"_BHRfS_M", 0x1_0040).unwrap();
-        assert!(!is_blank());
     }
 }

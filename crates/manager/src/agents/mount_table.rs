@@ -48,6 +48,35 @@ pub(super) fn location(table: &[MountEntry], mount: &MountEntry) -> Option<Mount
     Some((parent.device, parent.root.join(mount.directory.strip_prefix(&parent.directory).ok()?)))
 }
 
+/// The mounts to remove, in order, to be rid of those that `is_target` accepts: the targets and what is mounted inside them.
+///
+/// A target that another file system hides is left out, because its path leads to that file system. So is the root.
+pub(super) fn removable(table: &[MountEntry], is_target: impl Fn(&MountEntry) -> bool) -> Vec<&MountEntry> {
+    let is_hidden = |mount: &MountEntry| {
+        let path = ancestry(table, mount);
+        let covers = |other: &MountEntry| {
+            let is_beside = path.iter().any(|it| it.id == other.parent) && !path.contains(&other);
+            is_beside && mount.directory.starts_with(&other.directory)
+                // Of two mounts on the same parent, the one with the shorter path hides the other.
+                && path.iter().all(|it| it.parent != other.parent || it.directory.starts_with(&other.directory))
+        };
+        table.iter().any(|other| covers(other) && !is_target(other))
+    };
+    let targets: Vec<_> =
+        table.iter().filter(|it| is_target(it) && it.directory.parent().is_some() && !is_hidden(it)).collect();
+    let is_inside = |mount: &&MountEntry| targets.iter().any(|target| ancestry(table, mount).contains(target));
+    let mut found: Vec<&MountEntry> = table.iter().filter(is_inside).collect();
+    found.sort_by_cached_key(|mount| std::cmp::Reverse(ancestry(table, mount).len()));
+    found
+}
+
+/// A mount, its parent, and so on up to the root.
+fn ancestry<'a>(table: &'a [MountEntry], mount: &'a MountEntry) -> Vec<&'a MountEntry> {
+    let parent = |child: &&MountEntry| table.iter().find(|it| it.id == child.parent && it.id != child.id);
+    // A table that changed while it was read could have a cycle.
+    std::iter::successors(Some(mount), parent).take(table.len()).collect()
+}
+
 /// Parses `MAJOR:MINOR`.
 pub(super) fn parse_device(text: &str) -> Option<DeviceNumber> {
     let (major, minor) = text.split_once(':')?;
@@ -96,6 +125,19 @@ pub(super) fn unescape(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nested_mounts_are_removed_first_and_a_file_system_that_hides_the_target_stays() {
+        let removed = |others: &[&str]| {
+            let lines = ["1 0 8:1 / /", "2 1 7:0 / /srv/data"].into_iter().chain(others.iter().copied());
+            let table: Vec<_> = lines.filter_map(|it| parse_line(&format!("{it} rw - ext4 x rw"))).collect();
+            removable(&table, |it| it.device == (7, 0)).iter().map(|it| it.id).collect::<Vec<_>>()
+        };
+        assert_eq!(removed(&["3 2 0:9 / /srv/data/tmp", "4 1 7:0 /db /db", "5 1 0:8 / /srv/other"]), [3, 2, 4]);
+        assert_eq!(removed(&["3 2 7:0 / /srv/data"]), [3, 2]);
+        assert!(removed(&["3 2 0:9 / /srv/data"]).is_empty());
+        assert!(removed(&["3 1 0:9 / /srv", "4 3 7:1 / /srv/data"]).is_empty());
+    }
 
     #[test]
     fn inherited_mount_has_the_same_location_at_any_path_and_a_container_volume_has_another() {

@@ -4,20 +4,20 @@
 //! daemon serves would wait and could not be killed, so such a device is failed and never read or flushed.
 
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nix::sys::stat::{major, minor};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::call_timer::CallTimer;
+use super::device_users::{DeviceTree, describe, search};
 use super::disk::{POLL_INTERVAL, VolumeDisk, is_free};
 use super::front_end::{DeviceReply, DeviceRequest, DeviceTarget, FrontEnd, ask};
+use super::helper::{self, FileSystemError, Request};
 use super::kernel_device::{EXTENSION, KernelDevice};
 use super::local_devices::fail_device;
 use super::mount_table::mounts;
-use super::script::{plain_environment, run_for_result};
 use shimai_cluster::agent::AgentResult;
 use shimai_cluster::status::code;
 
@@ -81,22 +81,19 @@ impl VolumeDisk {
     /// Checks that the device exists and the volume can be read, and returns the device. If the device waits for a daemon,
     /// this waits too.
     pub(super) async fn monitor(&self, limit: Duration) -> Result<PathBuf, AgentResult> {
-        let deadline = Instant::now() + limit;
+        self.monitor_within(&CallTimer::fixed(limit)).await
+    }
+
+    /// Like `monitor`, with a timeout that progress may extend.
+    pub(super) async fn monitor_within(&self, timer: &CallTimer) -> Result<PathBuf, AgentResult> {
+        let deadline = Instant::now() + timer.left();
         while let Some(device) = self.kernel_device() {
             if !device.is_usable() {
                 return Err(if device.has_failed { self.has_failed() } else { AgentResult::of(code::NOT_RUNNING) });
             }
             let path = device.path();
             if self.is_served(&device, deadline).await? == Some(true) {
-                let input = format!("if={}", path.display());
-                let dd = ["dd", &input, "of=/dev/null", "bs=4096", "count=1", "iflag=direct"];
-                return match run_on_device(&dd, time_left(deadline)).await {
-                    AgentResult { code: Some(code::OK), .. } => Ok(path),
-                    AgentResult { code: Some(_), reason, .. } => {
-                        Err(AgentResult::because(code::FAILED, format!("the volume cannot be read: {reason}")))
-                    }
-                    timed_out => Err(timed_out),
-                };
+                return check_read(Request::ReadDevice(path.clone()), path, timer).await;
             }
             if Instant::now() + POLL_INTERVAL >= deadline {
                 let text = format!("{} is waiting for a daemon; start shimaid, or detach the device", path.display());
@@ -104,7 +101,8 @@ impl VolumeDisk {
             }
             sleep(POLL_INTERVAL).await;
         }
-        self.monitor_loop(limit).await
+        let device = self.loop_device().ok_or_else(|| AgentResult::of(code::NOT_RUNNING))?;
+        check_read(Request::ReadFile(self.file.clone()), device, timer).await
     }
 
     /// Fails the device if no daemon serves it, so that its users can be stopped. A running daemon gets a third of `limit`
@@ -177,15 +175,24 @@ impl VolumeDisk {
 /// # Errors
 /// The flush has not ended within `limit`.
 pub async fn flush_device(device: &Path, limit: Duration) -> Result<(), AgentResult> {
-    let deadline = Instant::now() + limit;
-    let number = std::fs::metadata(device).ok().map(|file| (major(file.rdev()), minor(file.rdev())));
-    // Btrfs reports a device number of its own.
-    let is_source =
-        |source: &str| source.starts_with("/dev/") && std::fs::canonicalize(source).is_ok_and(|it| it == device);
-    for mounted in mounts().into_iter().filter(|mounted| Some(mounted.device) == number || is_source(&mounted.source)) {
-        run_on_device(&["sync", "-f", &mounted.directory.to_string_lossy()], time_left(deadline)).await;
-    }
-    if run_on_device(&["sync", &device.to_string_lossy()], time_left(deadline)).await.code.is_some() {
+    flush_within(device, &CallTimer::fixed(limit)).await
+}
+
+/// Like [`flush_device`], without a timeout.
+///
+/// # Errors
+/// A write has failed.
+pub async fn sync_device(device: &Path) -> Result<(), FileSystemError> {
+    let tree = DeviceTree::of(device);
+    let mounted = mounts().into_iter().filter(|mounted| tree.as_ref().is_some_and(|tree| tree.has(mounted)));
+    let directories = mounted.map(|mounted| mounted.directory).collect();
+    helper::run(Request::Flush { directories, device: device.into() }).await.map(drop)
+}
+
+/// Like [`flush_device`], with a timeout that progress may extend.
+pub(super) async fn flush_within(device: &Path, timer: &CallTimer) -> Result<(), AgentResult> {
+    if let Some(flushed) = timer.wait(device, sync_device(device)).await {
+        flushed.unwrap_or_else(|reason| tracing::warn!("cannot flush {}: {reason}", device.display()));
         return Ok(());
     }
     let text = format!("{} cannot be flushed in time; see `shimai status` for suspended I/O", device.display());
@@ -199,7 +206,17 @@ pub(super) async fn wait_until_free(device: &Path, limit: Duration) -> Result<()
             sleep(POLL_INTERVAL).await;
         }
     });
-    freed.await.map_err(|_| AgentResult::because(code::FAILED, format!("{} is still in use", device.display())))
+    if freed.await.is_ok() { Ok(()) } else { Err(still_in_use(device).await) }
+}
+
+/// The failure for a device that cannot be removed, with the names of its users.
+pub(super) async fn still_in_use(device: &Path) -> AgentResult {
+    let tree = DeviceTree::of(device);
+    let text = match search(move || tree.map(|tree| tree.users(None))).await {
+        Ok(Some(users)) if !users.is_empty() => format!("{} is still in use by {}", device.display(), describe(&users)),
+        _ => format!("{} is still in use", device.display()),
+    };
+    AgentResult::because(code::FAILED, text)
 }
 
 pub(super) fn no_nbd_driver() -> AgentResult {
@@ -208,10 +225,13 @@ pub(super) fn no_nbd_driver() -> AgentResult {
     AgentResult::because(code::NOT_INSTALLED, text)
 }
 
-/// Runs a program that does I/O on a device. Returns after `limit`, even if the program cannot be killed.
-async fn run_on_device(arguments: &[&str], limit: Duration) -> AgentResult {
-    let run = run_for_result(Path::new("/usr/bin/env"), arguments, plain_environment(), limit);
-    timeout(limit, run).await.unwrap_or_else(|_| AgentResult::none("the block device is not responding"))
+/// Runs a request that reads from the volume of `device`, and returns the device.
+pub(super) async fn check_read(read: Request, device: PathBuf, timer: &CallTimer) -> Result<PathBuf, AgentResult> {
+    match timer.wait(&device, helper::run(read)).await {
+        Some(Ok(_)) => Ok(device),
+        Some(Err(reason)) => Err(AgentResult::because(code::FAILED, format!("the volume cannot be read: {reason}"))),
+        None => Err(AgentResult::none("the block device is not responding")),
+    }
 }
 
 fn unanswered(error: &io::Error) -> AgentResult {

@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 
 use super::AgentHost;
 use super::device_users::{DeviceTree, DeviceUser, UsersError, search};
+use super::helper::HELPER_NAME;
 use super::local_devices::local_devices;
 use super::mount_table::{location, mounts};
 use super::mount_users::users;
 
 /// The names of the processes that open a device or a mount point for a moment, to check it.
-const PROBING_PROCESSES: [&str; 3] = ["shimai-fs", "systemd-udevd", "(udev-worker)"];
+const PROBING_PROCESSES: [&str; 3] = [HELPER_NAME, "systemd-udevd", "(udev-worker)"];
 
 /// Returns what uses the local block devices of a resource. `run_dir` is the daemon's run directory.
 ///

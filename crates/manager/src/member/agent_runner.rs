@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::{MemberTask, TaskEvent};
 use crate::address::Addresses;
-use crate::agents::{AgentBackend, TENURE, agent_backend};
+use crate::agents::{AgentBackend, Extender, TENURE, agent_backend};
 use shimai_cluster::address::Lease;
 use shimai_cluster::address::monitor::OcfResult;
 use shimai_cluster::address::parameters::VipParameters;
@@ -35,13 +35,22 @@ impl MemberTask {
             AgentBackend::Volume => unreachable!("the controller is the agent of volumes"),
             AgentBackend::Agents => {
                 call.meta.extend(tenure.map(|tenure| (TENURE.to_owned(), tenure.to_string())));
-                let host = Arc::clone(&self.host);
-                self.spawn_call(number, async move { host.run_recorded(&call).await });
+                let (host, extender) = (Arc::clone(&self.host), self.extender(number));
+                self.spawn_call(number, async move { host.run_extensible(&call, Some(extender)).await });
             }
             AgentBackend::Address => self.run_address(number, call),
             // Operations on a fence device only monitor it.
             AgentBackend::Device => self.run_device(number, call),
         }
+    }
+
+    fn extender(&self, number: i64) -> Extender {
+        let events = self.events.clone();
+        Box::new(move || {
+            let (reply, receiver) = oneshot::channel();
+            let _ = events.send(TaskEvent::ExtendCall { number, reply });
+            receiver
+        })
     }
 
     /// Kills the processes of a service. Volumes, virtual IPs and fence devices have none.

@@ -67,6 +67,8 @@ const QUEUED_EVENTS_MAX: usize = 16;
 enum TaskEvent {
     /// An action that the controller requested has finished.
     Controller(Box<controller::Event<'static>>),
+    /// An agent asks for more time for the call with this number.
+    ExtendCall { number: i64, reply: oneshot::Sender<bool> },
     /// The scheduler has finished.
     Planned(Box<ComputedPlan>),
     /// An entry proposed with `propose_until_committed` is in the log.
@@ -368,6 +370,9 @@ impl MemberTask {
         match event {
             TaskEvent::Controller(event) => self.notify_controller(*event),
             TaskEvent::Written(entry) => self.notify_controller(controller::Event::Written(&entry)),
+            TaskEvent::ExtendCall { number, reply } => {
+                _ = reply.send(self.controller.extend_call(clock::now(), number))
+            }
             TaskEvent::Planned(plan) => self.controller.on_plan_computed(*plan),
             TaskEvent::CaughtUp => self.on_caught_up(),
             TaskEvent::FenceDevicesChecked { can_power_off } => self.on_fence_devices_checked(can_power_off),

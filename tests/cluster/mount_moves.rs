@@ -1,0 +1,175 @@
+//! Planned moves of a mounted volume that has containers, dirty pages, or users that cannot be ended.
+
+use crate::harness::tools::find;
+use crate::volume_file_systems::Machines;
+use crate::volume_lab::NAMES;
+
+/// Prepares `/srv/root` as a container's root. crun refuses a machine that has both versions of cgroups.
+const CONTAINER_ROOT: &str = "mount -t cgroup2 cgroup2 /sys/fs/cgroup
+    mkdir -p /srv/root/bin; cp /bin/busybox /srv/root/bin; for name in sh sleep; do ln -s busybox /srv/root/bin/$name; done";
+
+const PODMAN: &str =
+    "podman --storage-driver vfs --root /run/podman-root --cgroup-manager cgroupfs --events-backend none";
+
+/// Limits all that a machine sends to 1 MB/s, except for the traffic of the cluster manager.
+const SLOW_LINK: &str = "tc qdisc add dev wire0 root handle 1: htb default 1
+    tc class add dev wire0 parent 1: classid 1:1 htb rate 8mbit
+    for end in sport dport; do tc filter add dev wire0 parent 1: protocol ip u32 match ip $end 7780 0xffff flowid 1:0; done";
+
+/// Returns a cluster with a mounted volume whose stop has a timeout of 15 s, and the machine that has the mount.
+fn mounted_volume(options: &str) -> (Machines, usize) {
+    let cluster = Machines::new();
+    cluster.sh(2, &format!("shimai volume create data --size 96M --mount /srv/data --fs ext4 {options}"));
+    cluster.sh(2, "shimai resource op add data-mount stop timeout=15s");
+    let primary = cluster.mounted();
+    (cluster, primary)
+}
+
+fn standby(cluster: &Machines, side: usize) -> Result<String, String> {
+    cluster.try_sh(side, &format!("shimai node standby {} --wait=600", NAMES[side]))
+}
+
+/// Starts `sleep` under another name, through a command such as `unshare`.
+fn start_sleeper(cluster: &Machines, side: usize, name: &str, prefix: &str) {
+    cluster.sh(side, &format!("cp /bin/sleep /run/{name}; {prefix} /run/{name} 9999 >&- 2>&- &"));
+    cluster.wait(side, &format!("pgrep -r S -x {name}"));
+}
+
+#[test]
+fn move_keeps_cached_files_releases_other_namespaces_and_ends_only_real_users() {
+    ["podman", "busybox"].into_iter().for_each(|program| drop(find(program)));
+    let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
+    cluster.sh(primary, CONTAINER_ROOT);
+    for (name, script) in [("writer", "exec >/data/log; echo kept; exec sleep 9999"), ("idle", "exec sleep 9999")] {
+        let options = "--cgroups disabled --network none --ulimit nofile=1024:1024 --ulimit nproc=1024:1024";
+        cluster.sh(
+            primary,
+            &format!("{PODMAN} run -d --name {name} {options} -v /srv/data:/data --rootfs /srv/root sh -c '{script}'"),
+        );
+    }
+    cluster.wait(primary, "grep kept /srv/data/log");
+    cluster
+        .sh(primary, "mkdir /srv/bound /srv/lazy; mount --bind /srv/data /srv/bound; mount --bind /srv/data /srv/lazy");
+    start_sleeper(&cluster, primary, "detached", "env -C /srv/lazy");
+    cluster.sh(primary, "umount --lazy /srv/lazy");
+    start_sleeper(&cluster, primary, "bystander", "unshare --mount");
+    cluster.sh(primary, "echo kept >/srv/data/file");
+
+    standby(&cluster, primary).unwrap();
+    cluster.sh(1 - primary, "grep kept /srv/data/file; grep kept /srv/data/log");
+    cluster.sh(primary, "pgrep -r S -x bystander; ! pgrep -r S -x detached");
+    cluster.wait(primary, "! pgrep -r R,S,D -x nbdfuse");
+    cluster.wait(primary, &format!("[ \"$({PODMAN} ps --format '{{{{.Names}}}}')\" = idle ]"));
+    let late_write = cluster.try_sh(primary, "touch /proc/$(pgrep -r S -x sleep)/root/data/late");
+    assert!(late_write.unwrap_err().contains("Read-only file system"));
+}
+
+#[test]
+fn monitor_and_move_wait_while_writeback_makes_progress() {
+    let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
+    cluster.sh(2, "shimai resource op add data-mount monitor interval=1s timeout=15s");
+    cluster.sh(primary, SLOW_LINK);
+    // Each file takes twice the timeout.
+    cluster.sh(primary, "cd /srv/data; head -c 30M /dev/urandom >synced; sync synced");
+    cluster.sh(2, "shimai resource op remove data-mount monitor interval=1s");
+    let checksums = cluster.sh(primary, "cd /srv/data; head -c 30M /dev/urandom >cached; cksum synced cached");
+    standby(&cluster, primary).unwrap();
+    assert_eq!(cluster.sh(1 - primary, "cd /srv/data; cksum synced cached"), checksums);
+    cluster.sh(2, "! shimai timeline -1 | grep 'data-mount failed'");
+}
+
+#[test]
+fn service_stays_mounted_and_running_until_its_move_can_finish() {
+    let (cluster, primary) = mounted_volume("--copies 3");
+    cluster.sh(
+        2,
+        "shimai resource create app exec start='touch /run/app' stop='rm -f /run/app' monitor='test -e /run/app' \
+         --with data-mount --wait",
+    );
+    // The kernel lets no process unmount what a user namespace has inherited.
+    start_sleeper(&cluster, primary, "sandbox", "unshare --user --map-root-user --mount");
+    cluster.sh(primary, "echo before >/srv/data/file");
+    let refusal = standby(&cluster, primary).unwrap_err();
+    assert!(refusal.contains("a mount at /srv/data in the namespace of sandbox"), "{refusal}");
+    cluster.sh(primary, "findmnt /srv/data; test -e /run/app; echo after >>/srv/data/file; sync /srv/data/file");
+
+    cluster.sh(primary, "kill $(pgrep -r S -x sandbox); shimai resource cleanup data-mount");
+    cluster.wait(primary, "! shimai role data | grep ^Primary");
+    let next = cluster.mounted();
+    assert_eq!(cluster.sh(next, "cat /srv/data/file"), "before\nafter\n");
+    cluster.wait(next, "test -e /run/app");
+}
+
+#[test]
+fn stalled_writeback_keeps_the_mount_and_its_users_until_the_node_loses_quorum() {
+    let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
+    start_sleeper(&cluster, primary, "user", "env -C /srv/data");
+    // A monitor that met the stall first would start a recovery, and not a planned move.
+    cluster.sh(2, "shimai resource op remove data-mount monitor");
+    cluster.sh(2, "shimai resource update data-mount op monitor interval=1h --wait");
+    cluster.sh(primary, "echo kept >/srv/data/file; shimai suspend-io data");
+    let refusal = standby(&cluster, primary);
+    cluster.sh(primary, "shimai resume-io data");
+    assert!(refusal.as_ref().is_err_and(|text| text.contains("cannot be flushed in time")), "{refusal:?}");
+    cluster.sh(primary, "pgrep -r S -x user; sync -f /srv/data");
+
+    cluster.sh(primary, "ip link set wire0 down");
+    cluster.wait(primary, "! pgrep -r S -x user && ! findmnt /srv/data");
+    cluster.wait(1 - primary, "grep kept /srv/data/file");
+}
+
+#[test]
+fn disk_with_a_stacked_device_names_its_users_and_keeps_its_volume() {
+    let cluster = Machines::new();
+    cluster.sh(2, "shimai volume create data --size 16M --nodes alpha,bravo");
+    cluster.sh(2, "shimai resource create raw disk volume=data op stop timeout=15s --wait");
+    let primary = usize::from(cluster.try_sh(0, "test -b /dev/shimai/data").is_err());
+    // This loop device goes with its mount, also if the test fails.
+    cluster.sh(primary, "mkfs.ext4 -q /dev/shimai/data; mkdir /srv/inner; mount -o loop /dev/shimai/data /srv/inner");
+    start_sleeper(&cluster, primary, "reader", "</dev/shimai/data");
+    let refusal = standby(&cluster, primary).unwrap_err();
+    assert!(refusal.contains("in use by reader (") && refusal.contains("the device /dev/loop"), "{refusal}");
+    cluster.sh(primary, "echo kept >/srv/inner/file; umount /srv/inner; kill $(pgrep -r S -x reader)");
+    cluster.sh(2, "shimai resource cleanup raw");
+    cluster.wait(1 - primary, "debugfs -R 'cat /file' /dev/shimai/data | grep kept");
+}
+
+#[test]
+fn ext4_that_is_marked_as_damaged_is_repaired_or_stays_unmounted() {
+    let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
+    let superblock = || cluster.sh(cluster.mounted(), "dumpe2fs -h $(findmnt -no SOURCE /srv/data)");
+    assert!(superblock().contains("Remount read-only"));
+    cluster.sh(primary, "mkdir /srv/data/directory; echo kept >/srv/data/file");
+    let change_offline = |command: &str| {
+        cluster.sh(2, "shimai resource disable data-mount --wait; shimai resource cleanup data-mount");
+        let side = usize::from(cluster.try_sh(0, "shimai role data | grep ^Primary").is_err());
+        cluster.sh(side, &format!("shimai attach-device data --device /dev/own; {command}; shimai detach-device data"));
+        cluster.try_sh(2, "shimai resource enable data-mount --wait")
+    };
+    let damage =
+        |request: &str| change_offline(&format!("printf '{request}\\nssv state 3\\n' | debugfs -w -f - /dev/own"));
+    damage("sif /file links_count 5").unwrap();
+    assert!(!superblock().contains("with errors"));
+    cluster.sh(cluster.mounted(), "[ $(stat -c %h /srv/data/file) = 1 ]");
+
+    let refusal = damage("unlink /directory").unwrap_err();
+    assert!(refusal.contains("the file system of data is damaged"), "{refusal}");
+    change_offline("e2fsck -y /dev/own || [ $? = 1 ]").unwrap();
+    cluster.sh(cluster.mounted(), "grep kept /srv/data/file");
+}
+
+#[test]
+fn mount_monitor_snapshot_and_move_need_no_program_for_their_io() {
+    let cluster = Machines::new();
+    for side in 0..2 {
+        cluster.sh(
+            side,
+            "for name in dd sync stat head timeout fsfreeze; do mount --bind /bin/false $(command -v $name); done",
+        );
+    }
+    cluster.sh(2, "shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/data");
+    let primary = cluster.mounted();
+    cluster.sh(primary, "shimai resource debug-monitor data-mount | grep '0 (ok)'; shimai snapshot create data first");
+    standby(&cluster, primary).unwrap();
+    assert_eq!(cluster.mounted(), 1 - primary);
+}
