@@ -2,7 +2,7 @@
 
 use crate::doc_cluster::DocCluster;
 
-const PAGE: &str = "
+pub(crate) const PAGE: &str = "
 ## Node
 
 ```
@@ -16,7 +16,7 @@ shimai resource create first exec monitor=true
 ```
 ";
 
-const STANDALONE_PRIMARY: &str = "shimai create-md data && shimai up data && shimai primary --force data";
+pub(crate) const STANDALONE_PRIMARY: &str = "shimai create-md data && shimai up data && shimai primary --force data";
 
 #[test]
 fn shut_down_file_system_fails_the_monitor_and_is_mounted_again() {

@@ -102,6 +102,18 @@ fn ext4_on_nbd_survives_kills_and_an_upgrade_but_not_a_promotion_of_the_peer() {
 }
 
 #[test]
+fn udev_hides_a_physical_volume_on_ublk_and_nbd() {
+    let tree = super::udev::udev_tree();
+    let pack = "cd $0; cp --parents $(ldd bin/udevadm | grep -o '/[^ ]*' | grep -v 'libc.so\\|ld-linux') .; tar -czf all.tgz *";
+    run(crate::harness::tools::tool("sh").args(["-ec", pack]).arg(tree.path()));
+    for front_end in ["ublk", "nbd"] {
+        let guest = Guest::boot(front_end);
+        guest.machine.put("/udev.tgz", &std::fs::read(tree.path().join("all.tgz")).unwrap());
+        guest.step("udev");
+    }
+}
+
+#[test]
 fn managed_mount_survives_an_upgrade() {
     for front_end in ["ublk", "nbd"] {
         let guest = Guest::boot_on(COUNTED_TIME, front_end);

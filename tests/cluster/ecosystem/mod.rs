@@ -24,6 +24,7 @@ mod package;
 mod systemd_resources;
 mod testbed;
 mod two_primaries;
+mod udev;
 mod units;
 mod volume_reports;
 mod web_ui;
