@@ -27,6 +27,7 @@ pub mod fencing;
 pub mod grants;
 pub mod history;
 pub mod limits;
+pub mod log_command;
 mod misconfiguration;
 pub mod plan;
 pub mod policy;

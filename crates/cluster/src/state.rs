@@ -14,10 +14,11 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::catalog::Catalog;
-use super::catalog::transaction::Transaction;
+use super::catalog::transaction::{NewRevision, Transaction};
 use super::configuration::Configuration;
 use super::grants;
 use super::history::{self, Report};
+use super::log_command::{LogCommand, UndecodableEntry};
 use super::report::timeline::{FencingProgress, Timeline};
 use super::status::{NodeStatus, Status, Timestamp};
 pub use shimai_model::member::{Charter, Incarnation};
@@ -293,21 +294,37 @@ impl ClusterState {
     /// Validates and applies an entry of the log. `by` is the leader that wrote it.
     ///
     /// # Errors
-    /// If a precondition of the entry fails. The state is then unchanged.
+    /// If a precondition of the entry fails, or the entry cannot be decoded. The state is then unchanged.
     pub fn apply(&mut self, by: LeaderId, entry: &Entry) -> Result<(), Refusal> {
-        if let Some((transaction, revision)) = Transaction::from_entry(entry) {
-            if !transaction.fits(self) {
-                return Err(Refusal::Known);
+        self.try_apply(by, entry).unwrap_or(Err(Refusal::Known))
+    }
+
+    /// Like [`apply`](Self::apply), but distinguishes an entry that this program cannot decode from one that every member refuses.
+    ///
+    /// # Errors
+    /// The entry cannot be decoded. The caller must not apply any later entry.
+    pub fn try_apply(&mut self, by: LeaderId, entry: &Entry) -> Result<Result<(), Refusal>, UndecodableEntry> {
+        Ok(match LogCommand::decode(entry, self.required_level())? {
+            LogCommand::Catalog { transaction, revision } => self.apply_transaction(*transaction, revision.as_deref()),
+            LogCommand::Copies { resource, entry } => {
+                self.grants.apply_copy_entry(&resource, &entry).map_err(Refusal::from)
             }
-            if let Some((from, revision)) = revision {
-                self.configure(from, &revision)?;
-            }
-            transaction.apply(self);
-            return Ok(());
+            LogCommand::Ordinary(entry) => self.apply_ordinary(by, entry),
+        })
+    }
+
+    fn apply_transaction(&mut self, transaction: Transaction, revision: Option<&NewRevision>) -> Result<(), Refusal> {
+        if !transaction.fits(self) {
+            return Err(Refusal::Known);
         }
-        if let Some((resource, entry)) = grants::CopyEntry::from_entry(entry) {
-            return Ok(self.grants.apply_copy_entry(&resource, &entry)?);
+        if let Some((from, revision)) = revision {
+            self.configure(*from, revision)?;
         }
+        transaction.apply(self);
+        Ok(())
+    }
+
+    fn apply_ordinary(&mut self, by: LeaderId, entry: &Entry) -> Result<(), Refusal> {
         match entry {
             Entry::Found { name, charter: epoch } => self.create(name, *epoch),
             Entry::Admit { node, member } => self.add_member(node, member),

@@ -136,9 +136,7 @@ impl Manager {
     }
 
     async fn write_attribute(&self, subject: AttributeScope, name: String, value: Option<String>) -> ToolReply {
-        if [shimai_cluster::catalog::CATALOG_ATTRIBUTE, shimai_cluster::grants::COPIES_ATTRIBUTE]
-            .contains(&name.as_str())
-        {
+        if shimai_cluster::log_command::is_reserved_attribute(&name) {
             return ToolReply::Refused(format!("the attribute {name} is reserved"));
         }
         if let ToolReply::Values(values) = self.read_attribute(&subject, &name)

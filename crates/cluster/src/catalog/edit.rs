@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::transaction::{COPIES_LEVEL, SAFETY_LEVEL, Transaction, grant_version};
 use super::{Catalog, CatalogError, Disk, DiskId, GrantChange, Tombstone, Volume, placement};
 use crate::configuration::Configuration;
+use crate::log_command::LogCommand;
 use crate::report::timeline::StorageKind;
 use crate::state::{ClusterState, Entry, Revision};
 use crate::status::Timestamp;
@@ -167,7 +168,8 @@ impl<'a> Edit<'a> {
         let (from, at) = (self.state.revision(), self.now);
         let revision =
             |configuration| (from, Revision { number: 0, at, by: node.into(), sentence: description, configuration });
-        Some(transaction.to_entry(node, self.configuration.map(revision)))
+        let revision = self.configuration.map(revision).map(Box::new);
+        Some(LogCommand::Catalog { transaction: Box::new(transaction), revision }.encode(node))
     }
 }
 

@@ -1,15 +1,14 @@
 //! One change of the catalog as a log entry, and how every member applies it.
 //!
-//! Released entry types carry the transaction as JSON: a node attribute, or the description of a new configuration if the cluster
-//! resources change too. Applying it is a compare-and-swap without any policy, so a later release can change every decision without
-//! changing the result of an entry.
+//! `log_command` encodes the transaction. Applying it is a compare-and-swap without any policy, so a later release can change every
+//! decision without changing the result of an entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, DiskId, Pool, Tombstone, Volume};
-use crate::history::Report;
+use crate::log_command::LogCommand;
 use crate::state::{ClusterState, Entry, Revision};
 use crate::storage::StorageEvent;
 use shimai_model::copies::CopySet;
@@ -25,9 +24,6 @@ pub const COPIES_LEVEL: u32 = 2;
 
 /// The level of the fields and operations that release 0.3.0 added to protect data from commands. Release 0.2.0 has level 2.
 pub const SAFETY_LEVEL: u32 = 3;
-
-/// Separates the description of a revision from the transaction. No command can produce it: descriptions have one line.
-const SEPARATOR: &str = "\n#catalog ";
 
 /// The number of transaction ids that are kept. A proposer reads the state long before that many others have committed.
 const RECENT_MAX: usize = 256;
@@ -79,7 +75,7 @@ pub(crate) struct Transaction {
     pub(super) events: Vec<StorageEvent>,
     /// The level that every member needs from this transaction on, if that is above 1.
     #[serde(skip_serializing_if = "is_zero")]
-    pub(super) level: u32,
+    pub(crate) level: u32,
 }
 
 pub(crate) fn is_zero(level: &u32) -> bool {
@@ -90,36 +86,6 @@ pub(crate) fn is_zero(level: &u32) -> bool {
 pub(crate) type NewRevision = (u64, Revision);
 
 impl Transaction {
-    pub(super) fn to_entry(&self, node: &str, revision: Option<NewRevision>) -> Entry {
-        let json = serde_json::to_string(self).expect("its keys are strings");
-        match revision {
-            Some((from, revision)) => {
-                let description = [revision.sentence.as_str(), &json].join(SEPARATOR);
-                Entry::Configure { from, revision: Revision { sentence: description, ..revision } }
-            }
-            None => Entry::Report(Report::Attribute {
-                node: node.into(),
-                name: CATALOG_ATTRIBUTE.into(),
-                value: Some(json),
-            }),
-        }
-    }
-
-    /// The transaction in an entry, and the revision without it. `None` for any other entry.
-    pub(crate) fn from_entry(entry: &Entry) -> Option<(Self, Option<NewRevision>)> {
-        match entry {
-            Entry::Report(Report::Attribute { name, value: Some(json), .. }) if name == CATALOG_ATTRIBUTE => {
-                Some((serde_json::from_str(json).ok()?, None))
-            }
-            Entry::Configure { from, revision } => {
-                let (description, json) = revision.sentence.split_once(SEPARATOR)?;
-                let transaction = serde_json::from_str(json).ok()?;
-                Some((transaction, Some((*from, Revision { sentence: description.into(), ..revision.clone() }))))
-            }
-            _ => None,
-        }
-    }
-
     /// Whether the catalog and the grant records still have the versions that the change is based on.
     pub(crate) fn fits(&self, state: &ClusterState) -> bool {
         let is_current =
@@ -154,9 +120,10 @@ impl Transaction {
 /// that does not has either been applied already or never will be.
 #[must_use]
 pub fn can_apply(state: &ClusterState, entry: &Entry) -> bool {
-    Transaction::from_entry(entry).is_some_and(|(transaction, revision)| {
-        transaction.fits(state) && revision.is_none_or(|(from, _)| from == state.revision())
-    })
+    let Ok(LogCommand::Catalog { transaction, revision }) = LogCommand::decode(entry, state.required_level()) else {
+        return false;
+    };
+    transaction.fits(state) && revision.is_none_or(|revision| revision.0 == state.revision())
 }
 
 pub(super) fn grant_version(state: &ClusterState, resource: &str) -> u64 {

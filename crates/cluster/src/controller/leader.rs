@@ -268,6 +268,7 @@ impl Controller {
         &mut self,
         ConfigurationChange { configuration, sentence: description, .. }: ConfigurationChange,
     ) {
+        let description = shimai_model::text::single_line(&description);
         let revision =
             Revision { number: 0, at: self.date, by: self.node.clone(), sentence: description, configuration };
         self.actions.push(Action::Propose(Box::new(Entry::Configure { from: self.state.revision(), revision })));

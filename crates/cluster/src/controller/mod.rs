@@ -325,9 +325,7 @@ impl Controller {
         match entry {
             _ if !is_new => {}
             // No plan depends on it, so it must not interrupt a failover.
-            Entry::Report(Report::Attribute { name, .. }) if super::storage::resource_of(name).is_some() => {}
-            Entry::Report(Report::Attribute { name, .. }) if name == super::catalog::CATALOG_ATTRIBUTE => {}
-            Entry::Report(Report::Attribute { name, .. }) if name == super::grants::COPIES_ATTRIBUTE => {}
+            Entry::Report(Report::Attribute { name, .. }) if super::log_command::is_reserved_attribute(name) => {}
             Entry::Report(report) => {
                 if let Report::Lost { node, .. } | Report::Left { node, .. } = report {
                     self.on_absence_logged(node);

@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::record::{
     ForcedGrant, GenerationChain, GrantEntry, GrantRefusal, Grantee, HolderClaim, Record, check_latest,
 };
-use crate::history::Report;
+use crate::catalog::COPIES_LEVEL;
+use crate::log_command::LogCommand;
 use crate::state::{Entry, Incarnation, LeaderId};
 use shimai_model::copies::{CopyGenerations, CopySet};
 use shimai_model::mutants::Mutant;
@@ -69,17 +70,14 @@ impl CopyEntry {
     /// The log entry that carries this change of `resource`, proposed by `node`. The released [`Entry`] cannot gain a variant.
     #[must_use]
     pub fn to_entry(&self, resource: &str, node: &str) -> Entry {
-        let json = serde_json::to_string(&(resource, self)).expect("it has no maps");
-        Entry::Report(Report::Attribute { node: node.into(), name: COPIES_ATTRIBUTE.into(), value: Some(json) })
+        LogCommand::Copies { resource: resource.into(), entry: self.clone() }.encode(node)
     }
 
     /// The resource and the change that a log entry carries. `None` for any other entry.
     #[must_use]
     pub fn from_entry(entry: &Entry) -> Option<(String, Self)> {
-        match entry {
-            Entry::Report(Report::Attribute { name, value: Some(json), .. }) if name == COPIES_ATTRIBUTE => {
-                serde_json::from_str(json).ok()
-            }
+        match LogCommand::decode(entry, COPIES_LEVEL) {
+            Ok(LogCommand::Copies { resource, entry }) => Some((resource, entry)),
             _ => None,
         }
     }

@@ -9,6 +9,7 @@ use thiserror::Error;
 use tokio::time::{Instant as Deadline, sleep, timeout, timeout_at};
 
 use super::{CallError, Inner, lane_for};
+use shimai_cluster::log_command::check_proposal;
 use shimai_cluster::state::{Entry, Refusal};
 use shimai_io::clock;
 
@@ -118,6 +119,8 @@ impl Inner {
     }
 
     pub(super) async fn write(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
+        // Members of earlier releases decode no other error that has a text.
+        check_proposal(&entry).map_err(|error| ProposeError::Unknown(error.to_string()))?;
         // Raft returns the same error to a non-leader and to a leader deposed after writing. Only the first has a known
         // outcome.
         let is_leader = self.raft.with_raft_state(|state| state.server_state == openraft::ServerState::Leader);

@@ -10,9 +10,9 @@ use crate::alerts::Alerts;
 use shimai_cluster::alert::timestamp::LocalTime;
 use shimai_cluster::alert::{AlertEvent, new_events};
 use shimai_cluster::history::Report;
+use shimai_cluster::log_command::is_reserved_attribute;
 use shimai_cluster::report::isolation::LocalResults;
 use shimai_cluster::state::{ClusterState, MemberKind};
-use shimai_cluster::storage;
 use shimai_io::{clock, date};
 
 /// Tracks which events this node has raised alerts for.
@@ -67,9 +67,7 @@ impl MemberTask {
     pub(super) fn alert_on_attribute(&mut self, report: &Report) {
         if self.controller.is_leading()
             && let Report::Attribute { node, name, value } = report
-            && storage::resource_of(name).is_none()
-            && name != shimai_cluster::catalog::CATALOG_ATTRIBUTE
-            && name != shimai_cluster::grants::COPIES_ATTRIBUTE
+            && !is_reserved_attribute(name)
         {
             let alert_event = AlertEvent::of_attribute(&self.state, node, name, value.as_deref());
             self.raise_alerts(&alert_event);

@@ -221,7 +221,11 @@ impl RaftStateMachine<Types> for StateMachine {
                 EntryPayload::Normal(change) => {
                     let leader = entry.log_id.leader_id;
                     let by = LeaderId { term: leader.term, member: leader.node_id };
-                    let reply = Arc::make_mut(&mut state).apply(by, &change);
+                    let reply = Arc::make_mut(&mut state).try_apply(by, &change).map_err(|error| {
+                        tracing::error!("{error}");
+                        let error = io::Error::other(error.to_string());
+                        StorageError::from_io_error(ErrorSubject::Apply(entry.log_id), ErrorVerb::Read, error)
+                    })?;
                     applied.push(AppliedEntry { entry: change, is_news: reply.is_ok() });
                     reply
                 }

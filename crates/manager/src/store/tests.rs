@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{RaftLogReader, StorageError};
 use tempfile::TempDir;
@@ -28,6 +28,19 @@ impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for Builder {
 #[test]
 fn store_passes_the_openraft_storage_suite() {
     Suite::test_all(Builder).unwrap();
+}
+
+#[test]
+fn state_machine_stops_at_a_transaction_of_a_later_release() {
+    let (name, value) = ("#catalog".into(), Some(r#"{"id":1,"level":99}"#.into()));
+    let report = shimai_cluster::history::Report::Attribute { node: "a".into(), name, value };
+    let later = LogEntry { log_id: log_id(1, 1), payload: EntryPayload::Normal(Entry::Report(report)) };
+    run(async {
+        let (_dir, _log, mut machine) = Builder.build().await.unwrap();
+        let error = machine.apply([later, entry(1, 2)]).await.unwrap_err();
+        assert!(error.to_string().contains("needs catalog level 99"), "{error}");
+        assert_eq!(machine.applied_state().await.unwrap().0, None);
+    });
 }
 
 /// The contents of a store, as Raft would read them.

@@ -1,7 +1,8 @@
 //! The effect of each entry on the records of a multi-copy resource.
 
 use super::*;
-use crate::catalog::{COPIES_LEVEL, Edit, GrantChange};
+use crate::catalog::{Edit, GrantChange};
+use crate::history::Report;
 use crate::sample::Sample;
 use crate::state::{ClusterState, Refusal};
 use crate::status::Timestamp;
