@@ -40,7 +40,7 @@ fn check_disk_is_current(state: &ClusterState, node: &str, resource: &Resource) 
     let (catalog, name) = (state.catalog(), &resource.name);
     let Some(path) = resource.volumes.first().and_then(|volume| volume.disk.as_ref()) else { return Ok(()) };
     let snapshots = catalog.volumes.get(name).into_iter().flat_map(|volume| volume.snapshots.values());
-    let saved = snapshots.filter_map(|snapshot| Some(&snapshot.parts.get(node)?.disk));
+    let saved = snapshots.filter_map(|it| it.parts.get(node).map(|part| &part.disk).or_else(|| it.missing.get(node)));
     let discarded = catalog.tombstones.values().filter(|it| it.node == node).map(|it| &it.disk);
     if saved.chain(discarded).any(|disk| disk.path == *path) {
         let message = format!(

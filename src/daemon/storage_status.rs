@@ -81,7 +81,8 @@ pub(super) async fn explain(node: &Node, name: Option<&str>) -> Vec<Warning> {
     for (volume, host) in asked {
         let manager = Arc::clone(&manager);
         problems.spawn(async move {
-            let problem = probe(&manager, &host, &volume).await.ok()?.problem?;
+            let status = probe(&manager, &host, &volume).await.ok()?;
+            let problem = status.problem.or(status.transfer_problem)?;
             Some(storage_text::failing_step(&volume, &host, &problem))
         });
     }
@@ -142,8 +143,10 @@ impl LocalWarnings {
         } else {
             self.pools.clear();
         }
-        let failing =
-            |name: &String| Some(storage_text::failing_step(name, node.name(), &volumes::problem(node, name)?));
+        let failing = |name: &String| {
+            let problem = volumes::problem(node, name).or_else(|| super::snapshots::transfer_problem(node, name))?;
+            Some(storage_text::failing_step(name, node.name(), &problem))
+        };
         state.catalog().volumes.keys().filter_map(failing).chain(self.pools.iter().cloned()).collect()
     }
 }

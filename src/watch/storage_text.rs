@@ -67,6 +67,12 @@ pub(crate) fn explain(catalog: &Catalog, name: &str) -> Vec<Warning> {
             let rule = "other snapshots and changes of the volume are refused until it is complete";
             found.push(note(name, fact, rule, format!("shimai snapshot list {name}")));
         }
+        if !record.incoming.is_empty() && !record.is_lost() {
+            let (sources, nodes) = (list(record.parts.keys()), list(record.incoming.keys()));
+            let fact = format!("the snapshot {snapshot} has yet to be copied from {sources} to {nodes}");
+            let rule = "a copy that is in sync gets the snapshot from an online node that has it";
+            found.push(note(name, fact, rule, format!("shimai snapshot list {name}")));
+        }
     }
     for (job, schedule) in &volume.schedules {
         if let Some(error) = &schedule.last_error {

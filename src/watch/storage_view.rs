@@ -146,6 +146,10 @@ pub(crate) struct SnapshotView {
     /// The nodes that have a complete copy of it.
     pub(crate) nodes: Vec<String>,
     pub(crate) is_ready: bool,
+    /// The nodes that are getting it from another node.
+    pub(crate) copying_to: Vec<String>,
+    /// The nodes that had it, and no longer do.
+    pub(crate) missing_on: Vec<String>,
     /// How long writes were paused.
     pub(crate) pause_micros: u64,
 }
@@ -327,6 +331,16 @@ fn state_name(
 }
 
 impl SnapshotView {
+    /// The word in the column `STATE`.
+    pub(crate) fn state(&self) -> &'static str {
+        match (self.is_ready, self.missing_on.is_empty()) {
+            (true, true) => "ready",
+            (true, false) => "degraded",
+            (false, true) => "copying",
+            (false, false) => "lost",
+        }
+    }
+
     fn of(volume: &str, name: &str, snapshot: &Snapshot) -> Self {
         let ready = snapshot.parts.iter().filter(|(_, part)| part.is_ready);
         let nodes: Vec<String> = ready.map(|(node, _)| node.clone()).collect();
@@ -335,7 +349,11 @@ impl SnapshotView {
             name: name.to_owned(),
             at: snapshot.at.0,
             size: snapshot.size,
-            is_ready: snapshot.state == SnapshotState::Taken && nodes.len() == snapshot.parts.len(),
+            is_ready: snapshot.state == SnapshotState::Taken
+                && nodes.len() == snapshot.parts.len()
+                && !snapshot.is_lost(),
+            copying_to: snapshot.incoming.keys().cloned().collect(),
+            missing_on: snapshot.missing.keys().cloned().collect(),
             nodes,
             pause_micros: snapshot.pause_micros,
         }

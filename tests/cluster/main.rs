@@ -64,6 +64,7 @@ mod schedules;
 mod self_fencing;
 mod services;
 mod snapshot_mounts;
+mod snapshot_transfers;
 mod snapshots;
 mod store_faults;
 mod stores;

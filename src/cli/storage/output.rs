@@ -122,7 +122,7 @@ pub(super) fn snapshots(snapshots: &[SnapshotView]) -> String {
             snapshot.name.clone(),
             date(snapshot.at),
             format_size(snapshot.size),
-            if snapshot.is_ready { "ready" } else { "copying" }.to_owned(),
+            snapshot.state().to_owned(),
             snapshot.nodes.join(","),
         ]
     };

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use self::directory::DirectoryPool;
 use self::lvm::LvmPool;
-use crate::cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, PoolUsage};
+use crate::cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, PoolUsage, Snapshot};
 use crate::control::split_brain::size;
 
 pub(super) use self::commands::{SetupRequest, TOPIC as SETUP_TOPIC, perform};
@@ -79,7 +79,7 @@ impl PoolStorage {
         let known = catalog.pools.iter().map(|(name, pool)| (name.clone(), pool.kind.clone()));
         let kinds = known.chain([(DEFAULT_POOL.to_owned(), PoolKind::Default), (pool.to_owned(), kind)]).collect();
         let snapshots = catalog.volumes.values().flat_map(|volume| volume.snapshots.values());
-        let snapshots = snapshots.flat_map(|snapshot| snapshot.parts.values()).map(|part| part.disk.id).collect();
+        let snapshots = snapshots.flat_map(Snapshot::disks).map(|(_, disk)| disk.id).collect();
         // Disk paths go into the cluster log, so they must not depend on the working directory.
         let state_dir = std::path::absolute(state_dir).unwrap_or_else(|_| state_dir.to_owned());
         Self { name: pool.to_owned(), state_dir, kinds, snapshots }

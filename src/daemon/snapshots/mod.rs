@@ -6,14 +6,18 @@
 //! ```
 //!
 //! The command only waits, so its client or its daemon may die. No log entry is written while writes are paused.
+//! Afterwards, `reconciler` checks that the parts still exist, and `transfer` brings them to new copies.
 //!
 //! Not here: the decisions (`cluster::catalog`), and rollback and clone, which are operations on a volume.
 
+mod chunk;
 mod commands;
 mod coordinator;
 mod exports;
 mod part;
+mod reconciler;
 mod resync;
+mod transfer;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -51,6 +55,12 @@ pub(super) struct Snapshots {
     parts: Mutex<BTreeMap<DiskId, part::PartEntry>>,
     /// Why the snapshot before a resync has failed, by volume.
     resync_problems: Mutex<BTreeMap<String, String>>,
+    /// Why a snapshot cannot be copied to this node, by volume.
+    transfer_problems: Mutex<BTreeMap<String, String>>,
+    /// The progress of the snapshot that is being copied to this node, by volume.
+    transfer_percents: Mutex<BTreeMap<String, u8>>,
+    /// Held during a transfer, by pool.
+    transfer_turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// Held while a list of exports is read from the state and sent to a resource.
     export_turn: Mutex<()>,
     /// Notified when a resource has started, and so exports no snapshot yet.
@@ -69,6 +79,18 @@ pub(super) enum Question {
     Progress { disk: DiskId },
     /// Update the exports. The reply is their URIs by snapshot name.
     Export { volume: String, version: u64 },
+    /// The reply is the chunk of a ready part at this offset, in binary. Only members of catalog level 3 are asked.
+    Read { volume: String, disk: DiskId, offset: u64 },
+}
+
+/// Why a snapshot of a volume cannot be copied to this node, if so.
+pub(super) fn transfer_problem(node: &Node, volume: &str) -> Option<String> {
+    lock(&node.snapshots.transfer_problems).get(volume).cloned()
+}
+
+/// The progress of the snapshot of a volume that is being copied to this node.
+pub(super) fn transfer_percent(node: &Node, volume: &str) -> Option<u8> {
+    lock(&node.snapshots.transfer_percents).get(volume).copied()
 }
 
 /// Whether a task may still create or write this disk, so that it must not be removed yet.
@@ -78,7 +100,12 @@ pub(super) fn is_busy(node: &Node, disk: DiskId) -> bool {
 
 /// Runs until the manager ends.
 pub(super) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
-    tokio::join!(coordinator::run(&node, &manager), exports::run(&node, &manager), discard_stalled(&manager));
+    tokio::join!(
+        coordinator::run(&node, &manager),
+        reconciler::run(&node, &manager),
+        exports::run(&node, &manager),
+        discard_stalled(&manager)
+    );
 }
 
 /// Handles another member's question about a snapshot.
@@ -87,6 +114,7 @@ pub(super) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) 
         Question::Prepare { volume, disk, version } => _ = tokio::spawn(part::build(node, volume, disk, version, call)),
         Question::Capture { disk } => part::capture(&node, disk, call),
         Question::Progress { disk } => member_calls::reply(call, Ok(part::copied_bytes(&node, disk))),
+        Question::Read { volume, disk, offset } => transfer::serve(node, volume, disk, offset, call),
         Question::Export { volume, version } => {
             tokio::spawn(async move { member_calls::reply(call, exports::update(&node, &volume, version).await) });
         }

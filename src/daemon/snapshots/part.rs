@@ -28,7 +28,7 @@ use crate::manager::consensus::MemberCall;
 use crate::model::state::DiskState;
 
 /// A copy's disk is a multiple of this, which suits every block size.
-const DISK_UNIT_BYTES: u64 = 1 << 20;
+pub(super) const DISK_UNIT_BYTES: u64 = 1 << 20;
 
 pub(super) const CANCELLED: &str = "the snapshot was cancelled";
 

@@ -90,6 +90,9 @@ impl Run<'_> {
         if catalog::holder(before, name).is_some() {
             self.waiter.until_served(false).await?;
         }
+        if !before.catalog().volume(name)?.snapshots.is_empty() && self.manager.supports_safety_level().await {
+            self.waiter.until_snapshots_have_left(node).await?;
+        }
         let state = self.waiter.until_disks_are_removed().await?;
         let (old, new) = (before.catalog().volume(name)?, state.catalog().volume(name)?);
         let adopted = old.copies.get(node).filter(|copy| copy.disk.pool.is_none());
@@ -98,6 +101,11 @@ impl Run<'_> {
             if !new.snapshots.contains_key(snapshot) {
                 lines.push(format!("WARNING: the snapshot {name}@{snapshot} was only on {node}, and is deleted"));
             }
+        }
+        for (snapshot, _) in new.snapshots.iter().filter(|(_, it)| it.parts.contains_key(node)) {
+            lines.push(format!(
+                "WARNING: the snapshot {name}@{snapshot} stays on {node} until the copies of {name} have it"
+            ));
         }
         if state.catalog().tombstones.values().any(|it| it.node == node && it.disk.volume == name) {
             lines.push(format!("{node} is offline, and deletes its disks when it returns"));
@@ -183,6 +191,12 @@ pub(super) async fn evacuate(node: &Arc<Node>, manager: &Arc<Manager>, old: &str
     if let Some((name, _)) = state.catalog().volumes.iter().find(|(_, volume)| volume.host(old).is_some()) {
         let message = format!("{old} is still a host of {name}; start that volume, and run this command again");
         return Err(CatalogError::new(message).next(format!("why {name}")).into());
+    }
+    let snapshots = catalog::snapshots_only_on(&state, old).join(", ");
+    if !snapshots.is_empty() && catalog::is_online(&state, old) {
+        let message =
+            format!("only {old} has the snapshots {snapshots}; run this command again when they have been copied");
+        return Err(CatalogError::new(message).next("why").into());
     }
     let mut lines = vec![format!("no volume of the cluster's log has {old} as a host")];
     lines.extend(file_resources_on(&state, old).map(|name| {

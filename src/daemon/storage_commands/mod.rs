@@ -67,8 +67,8 @@ pub(super) async fn perform(node: &Arc<Node>, json: &str, out: &Arc<ReplySink>) 
     }
 }
 
-/// Refuses an unforced `cluster leave` of a node that has the only in-sync copy of a volume. Otherwise returns a note for each volume
-/// that loses a copy.
+/// Refuses an unforced `cluster leave` of a node that has the only in-sync copy of a volume, or the only part of a snapshot.
+/// Otherwise returns a note for each loss.
 pub(super) fn check_departure(state: &ClusterState, node: &str, is_forced: bool) -> Result<Vec<String>, CatalogError> {
     let mut notes = Vec::new();
     for (name, volume) in state.catalog().volumes.iter().filter(|(_, volume)| volume.copies.contains_key(node)) {
@@ -85,6 +85,13 @@ pub(super) fn check_departure(state: &ClusterState, node: &str, is_forced: bool)
             false => format!("{name} has lost a copy; give it a new one with `shimai volume replace-disk {name} NODE`"),
         });
     }
+    let snapshots = catalog::snapshots_only_on(state, node);
+    if !is_forced && !snapshots.is_empty() {
+        let snapshots = snapshots.join(", ");
+        let message = format!("only {node} has the snapshots {snapshots}; move or delete them first, or add --force");
+        return Err(CatalogError::new(message).next(format!("node evacuate {node}")));
+    }
+    notes.extend(snapshots.iter().map(|snapshot| format!("WARNING: the snapshot {snapshot} is lost with {node}")));
     for (name, _) in state.catalog().volumes.iter().filter(|(_, volume)| volume.diskless_hosts.contains_key(node)) {
         notes
             .push(format!("{name} has lost a diskless host; remove it with `shimai volume remove-copy {name} {node}`"));

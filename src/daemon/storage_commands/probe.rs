@@ -49,6 +49,12 @@ pub(in crate::daemon) struct VolumeProbe {
     pub(in crate::daemon) problem: Option<String>,
     /// The progress of a disk that the node is copying, or that a resync is filling.
     pub(in crate::daemon) percent: Option<u8>,
+    /// Why a snapshot cannot be copied to the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::daemon) transfer_problem: Option<String>,
+    /// The progress of the snapshot that is being copied to the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::daemon) transfer_percent: Option<u8>,
 }
 
 /// Asks a node, which may be this one, for the state of a volume there.
@@ -64,6 +70,8 @@ pub(in crate::daemon) async fn local_status(node: &Node, name: &str) -> VolumePr
     let mut probe = VolumeProbe {
         problem: volumes::problem(node, name),
         percent: volumes::percent(node, name),
+        transfer_problem: crate::daemon::snapshots::transfer_problem(node, name),
+        transfer_percent: crate::daemon::snapshots::transfer_percent(node, name),
         ..VolumeProbe::default()
     };
     if let Some(running) = node.find(name)

@@ -90,7 +90,7 @@ async fn with_status(manager: Arc<Manager>, mut volume: VolumeView) -> VolumeVie
         if status.is_serving {
             volume.uri = status.uris.into_iter().next();
         }
-        if let Some(problem) = status.problem {
+        if let Some(problem) = status.problem.or(status.transfer_problem) {
             volume.problem = Some(format!("{}: {problem}", copy.node));
         }
     }

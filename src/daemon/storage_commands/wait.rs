@@ -37,13 +37,15 @@ struct Pending {
     nodes: Vec<String>,
     /// Whether the time depends on the amount of data, so that it has no limit.
     is_unbounded: bool,
+    /// Whether the work is the transfer of snapshots, whose progress and problems concern no other command.
+    is_transfer: bool,
 }
 
 /// `Ok(None)` means that the wait is over.
 type Check = Result<Option<Pending>, CatalogError>;
 
 fn pending<'a>(activity: String, nodes: impl IntoIterator<Item = &'a String>, is_unbounded: bool) -> Check {
-    Ok(Some(Pending { activity, nodes: nodes.into_iter().cloned().collect(), is_unbounded }))
+    Ok(Some(Pending { activity, nodes: nodes.into_iter().cloned().collect(), is_unbounded, is_transfer: false }))
 }
 
 /// Waits on behalf of one command on one volume.
@@ -208,6 +210,17 @@ impl Waiter<'_> {
         .await
     }
 
+    /// Waits until the copies have the snapshots of a removed host, as far as the online nodes can achieve that.
+    pub(super) async fn until_snapshots_have_left(&self, old: &str) -> Result<Arc<ClusterState>, RequestError> {
+        let name = self.name;
+        self.until(|state| {
+            let nodes = Vec::from_iter(catalog::nodes_moving_snapshots(state, name, old));
+            let activity = format!("moving the snapshots of {name} away from {old}");
+            Ok((!nodes.is_empty()).then_some(Pending { activity, nodes, is_unbounded: false, is_transfer: true }))
+        })
+        .await
+    }
+
     /// Waits until the Primary and the whole in-sync set are in a site.
     pub(super) async fn until_site_serves(&self, site: u8) -> Result<Arc<ClusterState>, RequestError> {
         let name = self.name;
@@ -293,8 +306,9 @@ impl Waiter<'_> {
         let mut percents = Vec::new();
         for node in &pending.nodes {
             if let Ok(probe) = probe(manager, node, self.name).await {
-                percents.extend(probe.percent);
-                problem = problem.or(probe.problem.map(|why| format!("{node}: {why}")));
+                percents.extend(probe.percent.or(probe.transfer_percent.filter(|_| pending.is_transfer)));
+                let own = if pending.is_transfer { probe.transfer_problem } else { probe.problem };
+                problem = problem.or(own.map(|why| format!("{node}: {why}")));
             }
         }
         let (sentence, percent) = (pending.activity.clone(), percents.into_iter().min().map(f64::from));

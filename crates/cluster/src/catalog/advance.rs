@@ -245,19 +245,8 @@ fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operatio
         edit.discard(&old_node, old.disk);
     }
     volume.copies.extend(copies);
-    if old_node != *node {
-        discard_parts_on(edit, &mut volume, &old_node);
-    }
     edit.event(StorageKind::DiskReplaced, name, node, "");
     edit.catalog.volumes.insert(name.into(), volume);
-}
-
-/// Discards the snapshot parts of a node that has lost its disks, and the snapshots that have no other part.
-pub(super) fn discard_parts_on(edit: &mut Edit<'_>, volume: &mut Volume, node: &str) {
-    for part in volume.snapshots.values_mut().filter_map(|snapshot| snapshot.parts.remove(node)) {
-        edit.discard(node, part.disk);
-    }
-    volume.snapshots.retain(|_, snapshot| !snapshot.parts.is_empty());
 }
 
 fn commit_delete(edit: &mut Edit<'_>, name: &str, volume: Volume, keeps_disks: bool) {
@@ -277,8 +266,7 @@ fn commit_delete(edit: &mut Edit<'_>, name: &str, volume: Volume, keeps_disks: b
         edit.change_grant(name, GrantChange::Clear);
     }
     let copies = volume.copies.into_iter().filter(|_| !keeps_disks).map(|(node, copy)| (node, copy.disk));
-    let parts =
-        volume.snapshots.into_values().flat_map(|snapshot| snapshot.parts).map(|(node, part)| (node, part.disk));
+    let parts = volume.snapshots.values().flat_map(Snapshot::disks).map(|(node, disk)| (node.to_owned(), disk.clone()));
     copies.chain(parts).for_each(|(node, disk)| edit.discard(&node, disk));
     edit.event(StorageKind::VolumeDeleted, name, &nodes, "");
     edit.catalog.volumes.remove(name);

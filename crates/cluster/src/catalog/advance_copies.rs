@@ -11,14 +11,16 @@
 
 use std::collections::BTreeSet;
 
-use super::advance::{discard_parts_on, new_copy, node_list, undo};
+use super::advance::{new_copy, node_list, undo};
 use super::change::prepared;
 use super::change_copies::add_host;
 use super::copy_health::good_copies;
 use super::copy_set::{is_multi_copy_option, last_forced_epoch, seed, single_site, with_current_minimums};
 use super::create::{is_finished, new_operation};
+use super::resync_snapshots::RESYNC_PREFIX;
 use super::{
-    Edit, GrantChange, Operation, OperationKind, Stage, Volume, copy_set, is_in_sync, is_leaving, is_online, resources,
+    Edit, GrantChange, Operation, OperationKind, Stage, Volume, copy_set, delete_snapshot, is_in_sync, is_leaving,
+    is_online, resources,
 };
 use crate::report::timeline::StorageKind;
 use crate::state::ClusterState;
@@ -134,10 +136,11 @@ pub(super) fn advance_remove(edit: &mut Edit<'_>, name: &str, mut volume: Volume
     if let Some(copy) = volume.copies.remove(node) {
         edit.discard(node, copy.disk);
     }
-    discard_parts_on(edit, &mut volume, node);
     edit.change_grant(name, GrantChange::SetCopies { set: with_current_minimums(state, name, &volume, &set) });
     edit.event(StorageKind::HostRemoved, name, node, "");
     edit.catalog.volumes.insert(name.into(), volume);
+    // There may be none. The node's other snapshots stay until the remaining copies have them.
+    let _ = delete_snapshot(edit, name, &[RESYNC_PREFIX, node].concat());
 }
 
 /// Commits a `Convert` whose volume has stopped.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::advance::{advance, discard_parts_on, replaced_copy, undo};
+use super::advance::{advance, replaced_copy, undo};
 use super::change_copies::will_leave;
 use super::copy_health::{can_spare, has_disk_problem, has_other_good_copy};
 use super::copy_set::last_forced_epoch;
@@ -206,7 +206,6 @@ pub(super) fn refill_missing_disk(edit: &mut Edit<'_>, name: &str, node: &str) {
         let pool = copy.disk.pool.clone().unwrap_or_else(|| volume.pool.clone());
         let mut operation = new_operation(edit, OperationKind::Replace, volume.size);
         operation.nodes.insert(node.into(), successor(edit, name, &pool, &copy, Source::Peer));
-        discard_parts_on(edit, &mut volume, node);
         (volume.operation, volume.failure) = (Some(operation), None);
     } else {
         let reason = format!("the disk on {node} is missing, and no other copy is in sync");

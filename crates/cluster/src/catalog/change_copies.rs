@@ -39,7 +39,11 @@ pub fn plan_add_copy(
     check_schedulable(state, &edit.configuration(), node)?;
     let mut set = copy_set(state, name).cloned().unwrap_or_else(|| single_site(&volume.copies));
     if let Some(old) = &request.replaces {
-        check_replaceable(state, name, &volume, &set, old)?;
+        check_replaceable(name, &volume, &set, old)?;
+        // Members of a lower level would delete the snapshot with the copy, instead of transferring it.
+        if check_snapshots_stay(state, name, &volume, &set, old).is_err() {
+            edit.require_safety_level();
+        }
     }
     let minor = volume.copies.values().next().map_or(0, |copy| copy.minor);
     let mut progress = Progress {
@@ -128,13 +132,7 @@ fn choose_site(name: &str, set: &CopySet, request: &NewCopy) -> Result<u8, Catal
     }
 }
 
-fn check_replaceable(
-    state: &ClusterState,
-    name: &str,
-    volume: &Volume,
-    set: &CopySet,
-    old: &str,
-) -> Result<(), CatalogError> {
+fn check_replaceable(name: &str, volume: &Volume, set: &CopySet, old: &str) -> Result<(), CatalogError> {
     if !volume.copies.contains_key(old) || set.hosts.get(old).is_some_and(|host| host.is_leaving) {
         return Err(no_host(name, old));
     }
@@ -144,7 +142,7 @@ fn check_replaceable(
         );
         return Err(CatalogError::new(message).next(show(name)));
     }
-    check_snapshots_stay(state, name, volume, old)
+    Ok(())
 }
 
 /// Whether a host is leaving, or will leave when its replacement is ready.
@@ -153,10 +151,17 @@ pub(super) fn will_leave(state: &ClusterState, name: &str, node: &str) -> bool {
     host.is_some_and(|host| host.is_leaving || host.replaced_by.is_some())
 }
 
-/// Refuses to remove the last part of a snapshot, unless its node is offline and may be lost anyway.
-fn check_snapshots_stay(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> Result<(), CatalogError> {
+/// Refuses to remove the only copy that has a snapshot. An offline node is removed, and keeps its parts until it returns.
+fn check_snapshots_stay(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    set: &CopySet,
+    node: &str,
+) -> Result<(), CatalogError> {
+    let leaves = |other: &str| set.hosts.get(other).is_some_and(|host| host.is_leaving || host.replaced_by.is_some());
     let mut own = volume.snapshots.iter().filter(|(_, snapshot)| {
-        snapshot.parts.contains_key(node) && snapshot.parts.keys().all(|it| it == node || will_leave(state, name, it))
+        snapshot.parts.contains_key(node) && snapshot.parts.keys().all(|it| it == node || leaves(it))
     });
     match own.find(|(snapshot, _)| !snapshot.starts_with(RESYNC_PREFIX)).filter(|_| is_online(state, node)) {
         Some((snapshot, _)) => {
@@ -246,7 +251,7 @@ pub fn plan_remove_copy(edit: &mut Edit<'_>, name: &str, node: &str) -> Result<(
         host.replaced_by.take_if(|new| new == node);
     }
     check_enough_remain(state, name, &volume, &set, node)?;
-    check_snapshots_stay(state, name, &volume, node)?;
+    check_snapshots_stay(state, name, &volume, &set, node)?;
     check_managed(edit, name, &volume)?;
     edit.volume(name)?.failure = None;
     edit.change_grant(name, GrantChange::SetCopies { set: with_current_minimums(state, name, &volume, &set) });

@@ -217,6 +217,9 @@ pub(super) fn finished_snapshot<'a>(
         Some(_) if record.operation.as_ref().is_some_and(|it| matches!(it.kind, OperationKind::Delete { .. })) => {
             CatalogError::new(format!("the volume {volume} is being deleted"))
         }
+        Some(snapshot) if snapshot.is_lost() => {
+            CatalogError::new(format!("the snapshot {volume}@{name} is lost: no member has its disk"))
+        }
         Some(snapshot) if is_finished(snapshot) => return Ok(snapshot),
         Some(_) => CatalogError::new(format!("the snapshot {volume}@{name} is not finished; try again when it is")),
     };
@@ -240,6 +243,10 @@ pub(super) fn check_has_source(operation: &Operation, snapshot: &Snapshot) -> Re
         return Ok(());
     }
     let nodes = snapshot.parts.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+    if operation.nodes.keys().any(|node| snapshot.incoming.contains_key(node)) {
+        let message = format!("the snapshot has yet to be copied from {nodes}; try again when that has finished");
+        return Err(CatalogError::new(message).next("status"));
+    }
     Err(CatalogError::new(format!(
         "the snapshot is only on {nodes}, and none of those nodes can get a copy of the volume"
     ))

@@ -31,6 +31,7 @@ mod resources;
 mod resync_snapshots;
 mod schedules;
 mod size;
+mod snapshot_parts;
 mod snapshots;
 mod steps;
 #[cfg(test)]
@@ -66,6 +67,10 @@ pub use schedules::{
     next_job, set_schedule,
 };
 pub use size::{format_size, parse_size};
+pub use snapshot_parts::{
+    PartChange, PartPresence, change_parts, due_part_changes, nodes_moving_snapshots, record_transfer,
+    snapshots_only_on,
+};
 pub use snapshots::{
     Capture, advance_snapshots, begin_snapshot, delete_snapshot, has_stalled_snapshots, record_capture, record_part,
     request_snapshot,

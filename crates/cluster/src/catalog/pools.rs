@@ -107,7 +107,7 @@ pub fn delete_pool(edit: &mut Edit<'_>, name: &str) -> Result<Pool, CatalogError
     let users = edit.catalog.volumes.iter().filter(|(_, volume)| {
         let copies = volume.copies.values().map(|copy| &copy.disk);
         let planned = volume.operation.iter().flat_map(|it| it.nodes.values()).filter_map(|it| it.new_disk.as_ref());
-        let parts = volume.snapshots.values().flat_map(|it| it.parts.values()).map(|part| &part.disk);
+        let parts = volume.snapshots.values().flat_map(super::Snapshot::disks).map(|(_, disk)| disk);
         volume.pool == name || copies.chain(planned).chain(parts).any(is_inside)
     });
     let users: Vec<&str> = users.map(|(volume, _)| volume.as_str()).collect();

@@ -18,6 +18,11 @@ use crate::state::ClusterState;
 pub(super) const RESYNC_PREFIX: &str = "before-resync-";
 const FORCE_PREFIX: &str = "before-force-";
 
+/// Whether a snapshot lasts only for the resync of one copy, so that no other node needs it.
+pub(super) fn is_resync_snapshot(volume: &Volume, name: &str) -> bool {
+    volume.is_multi_copy && name.strip_prefix(RESYNC_PREFIX).is_some_and(|node| volume.copies.contains_key(node))
+}
+
 /// The name of the snapshot that `node` has to take before a resync, if any.
 #[must_use]
 pub fn due_resync_snapshot(state: &ClusterState, volume: &str, node: &str) -> Option<String> {

@@ -43,7 +43,9 @@ pub fn request_snapshot(
     is_scheduled: bool,
 ) -> Result<u64, CatalogError> {
     check_name("snapshot", name)?;
-    if name.starts_with(RESYNC_PREFIX) && copy_set(edit.state, volume).is_some() {
+    // A pair can get more copies later.
+    let is_reserved = |node: &str| copy_set(edit.state, volume).is_some() || edit.state.members.contains_key(node);
+    if name.strip_prefix(RESYNC_PREFIX).is_some_and(is_reserved) {
         let message =
             format!("invalid snapshot name {name:?}: the cluster deletes snapshots that begin with {RESYNC_PREFIX}");
         return Err(CatalogError::usage(message));
@@ -169,8 +171,8 @@ pub fn delete_snapshot(edit: &mut Edit<'_>, volume: &str, name: &str) -> Result<
         return Err(CatalogError::new(message).next(format!("volume show {reader}")));
     }
     edit.volume(volume)?.snapshots.remove(name);
-    for (node, part) in &snapshot.parts {
-        edit.discard(node, part.disk.clone());
+    for (node, disk) in snapshot.disks() {
+        edit.discard(node, disk.clone());
     }
     edit.event(StorageKind::SnapshotDeleted, volume, &node_list(&snapshot), name);
     Ok(snapshot)

@@ -382,6 +382,12 @@ pub struct Snapshot {
     pub state: SnapshotState,
     /// The snapshot's disks by node.
     pub parts: BTreeMap<String, SnapshotPart>,
+    /// The disks that nodes are filling from another part, by node. They become parts when they are complete.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub incoming: BTreeMap<String, Disk>,
+    /// The former parts that their nodes do not find, or whose nodes have left the cluster. They count again if they reappear.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub missing: BTreeMap<String, Disk>,
     /// Whether a schedule took the snapshot, and may therefore delete it.
     pub is_scheduled: bool,
     /// Whether a mounted file system was frozen for the snapshot.
@@ -512,8 +518,7 @@ impl Catalog {
             let copies = volume.copies.iter().map(|(node, copy)| (node.as_str(), &copy.disk));
             let progress = volume.operation.iter().flat_map(|operation| &operation.nodes);
             let new = progress.filter_map(|(node, progress)| Some((node.as_str(), progress.new_disk.as_ref()?)));
-            let parts = volume.snapshots.values().flat_map(|snapshot| &snapshot.parts);
-            copies.chain(new).chain(parts.map(|(node, part)| (node.as_str(), &part.disk)))
+            copies.chain(new).chain(volume.snapshots.values().flat_map(Snapshot::disks))
         });
         of_volumes.chain(self.tombstones.values().map(|tombstone| (tombstone.node.as_str(), &tombstone.disk)))
     }
@@ -564,6 +569,20 @@ impl Volume {
     #[must_use]
     pub fn may_run_on(&self, node: &str) -> bool {
         self.host(node).is_some() && !self.operation.as_ref().is_some_and(|operation| operation.stops_on(node))
+    }
+}
+
+impl Snapshot {
+    /// Every disk with its node: the parts, and the incoming and missing ones.
+    pub fn disks(&self) -> impl Iterator<Item = (&str, &Disk)> {
+        let parts = self.parts.iter().map(|(node, part)| (node, &part.disk));
+        parts.chain(&self.incoming).chain(&self.missing).map(|(node, disk)| (node.as_str(), disk))
+    }
+
+    /// Whether all parts are missing.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.parts.is_empty() && !self.missing.is_empty()
     }
 }
 

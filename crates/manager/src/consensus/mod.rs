@@ -43,7 +43,7 @@ use super::identity::{Identity, IdentityError, TlsSettings};
 use super::joining::Invitations;
 pub use super::store::AppliedEntry;
 use super::store::{LogStore, StateMachine, Store, StoreError, Types};
-pub use super::transport::{CallError, PathState, PathStatus, RejectedCaller};
+pub use super::transport::{CallError, DataConnection, PathState, PathStatus, RejectedCaller};
 use super::transport::{Lane, Transport};
 use crate::Boxed;
 use instance::RaftInstance;
@@ -417,6 +417,12 @@ impl Consensus {
     /// There is no reply within `limit`. Only [`CallError::Unreachable`] guarantees that the request was not delivered.
     pub async fn call(&self, node: &str, kind: &str, body: Vec<u8>, limit: Duration) -> Result<Vec<u8>, CallError> {
         self.call_boxed(node, kind, body, limit).await
+    }
+
+    /// Returns a separate connection to another member, for calls that transfer much data.
+    #[must_use]
+    pub fn data_connection(&self, node: &str) -> DataConnection {
+        self.inner().transport.data_connection(node)
     }
 
     fn call_boxed<'a>(

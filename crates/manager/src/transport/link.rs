@@ -243,7 +243,7 @@ impl MemberLink {
         }
     }
 
-    async fn connect(
+    pub(super) async fn connect(
         &self,
         shared: &TransportShared,
         node: &str,

@@ -6,6 +6,7 @@
 //!
 //! Not here: the contents of requests.
 
+mod data_connection;
 mod frame;
 mod handshake;
 mod link;
@@ -22,6 +23,7 @@ use tokio::task::JoinSet;
 
 use super::heartbeat::HeartbeatSignal;
 use super::identity::TlsSettings;
+pub use data_connection::DataConnection;
 pub(super) use frame::{Frame, FrameKind};
 pub(super) use handshake::MemberDirectory;
 use handshake::{Hello, Rejection};

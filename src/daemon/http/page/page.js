@@ -149,7 +149,8 @@ function table(header, rows) {
 
 function volumes(all) {
   const mood = state => ({ ready: 'good', degraded: 'bad', stopped: 'bad', unknown: 'bad' })[state] ?? 'busy';
-  const snapshot = it => make('li', {}, `${it.name} `, make('small', {}, it['is-ready'] ? when(it.at * 1000) : 'copying'));
+  const unready = it => it['missing-on'].length ? 'lost' : 'copying';
+  const snapshot = it => make('li', {}, `${it.name} `, make('small', {}, it['is-ready'] ? when(it.at * 1000) : unready(it)));
   const schedule = it => make('li', { class: it['last-error'] ? 'bad' : '' }, `${it.job} every ${span(it['every-seconds'])} `,
     make('small', {}, it['last-error'] ?? (it['last-success'] ? `succeeded ${when(it['last-success'] * 1000)}` : 'has not run')));
   const row = it => [

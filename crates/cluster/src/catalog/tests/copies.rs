@@ -5,23 +5,23 @@ use crate::grants::CopyEntry;
 
 const ALL_NODES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
 
-fn on(node: &str) -> NewCopy {
+pub(super) fn on(node: &str) -> NewCopy {
     NewCopy { node: node.into(), ..NewCopy::default() }
 }
 
-fn instead_of(old: &str, node: &str) -> NewCopy {
+pub(super) fn instead_of(old: &str, node: &str) -> NewCopy {
     NewCopy { replaces: Some(old.into()), ..on(node) }
 }
 
 #[track_caller]
-fn assert_refused<T: std::fmt::Debug>(result: Result<T, CatalogError>, expected: &str) {
+pub(super) fn assert_refused<T: std::fmt::Debug>(result: Result<T, CatalogError>, expected: &str) {
     let error = result.unwrap_err();
     assert!(error.message.contains(expected), "{error}");
 }
 
 impl Cluster {
     /// Seven nodes, with the volume `data` on the first `copies` of them, served by a.
-    fn with_copies(copies: usize) -> Self {
+    pub(super) fn with_copies(copies: usize) -> Self {
         let mut cluster = Self::of(&ALL_NODES);
         cluster.plan(&NewVolume { copies: Some(copies), ..request("data") }, Origin::Blank { size: 8 * MIB }).unwrap();
         cluster.settle("data");
@@ -33,17 +33,17 @@ impl Cluster {
         self.edit(|edit, offers| plan_add_copy(edit, "data", request, offers))
     }
 
-    fn add(&mut self, request: &NewCopy) {
+    pub(super) fn add(&mut self, request: &NewCopy) {
         self.plan_add(request).unwrap();
         self.finish();
     }
 
-    fn remove(&mut self, node: &str) -> Result<(), CatalogError> {
+    pub(super) fn remove(&mut self, node: &str) -> Result<(), CatalogError> {
         self.edit(|edit, _| plan_remove_copy(edit, "data", node))
     }
 
     /// Lets the leader and the nodes do all that is due.
-    fn finish(&mut self) {
+    pub(super) fn finish(&mut self) {
         for _ in 0..4 {
             self.advance();
             self.settle("data");
@@ -51,13 +51,13 @@ impl Cluster {
         assert!(!has_due_copy_changes(&self.state));
     }
 
-    fn count(&mut self, node: &str) {
+    pub(super) fn count(&mut self, node: &str) {
         let replica = self.grantee(node);
         self.as_holder("data", |claim| GrantEntry::Count { claim, replica });
         self.finish();
     }
 
-    fn drop_copy(&mut self, node: &str) {
+    pub(super) fn drop_copy(&mut self, node: &str) {
         self.as_holder("data", |claim| GrantEntry::Drop {
             claim,
             node: node.into(),
@@ -67,7 +67,7 @@ impl Cluster {
     }
 
     /// Records that a copy has finished its first resync.
-    fn fill(&mut self, node: &str) {
+    pub(super) fn fill(&mut self, node: &str) {
         let record = self.state.grants.record("data").unwrap();
         let incarnation = record.holder.as_ref().unwrap().incarnation;
         let claim = HolderClaim { epoch: record.epoch, incarnation, version: record.version };

@@ -27,7 +27,7 @@ impl Cluster {
         self.record(node, "data", &build, &StepResult::Failed { reason: "no such file".into() });
     }
 
-    fn remove_member(&mut self, node: &str) {
+    pub(super) fn remove_member(&mut self, node: &str) {
         self.lose(node);
         assert!(self.apply(&Entry::Leave { node: node.into() }) && self.apply(&Entry::Dismiss { node: node.into() }));
     }

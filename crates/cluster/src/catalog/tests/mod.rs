@@ -4,6 +4,7 @@ mod copies;
 mod damaged_copies;
 mod model;
 mod operations;
+mod snapshot_parts;
 mod transactions;
 mod users;
 

@@ -20,6 +20,10 @@ struct Model {
     in_flight: Vec<Entry>,
     /// Whether the commands also add and remove hosts.
     changes_hosts: bool,
+    /// The snapshots that have existed, by the id of their volume. Only the deletion of that volume may remove one.
+    snapshots: BTreeSet<(u64, String)>,
+    /// The parts that a fault has removed from their pools.
+    vanished: BTreeSet<DiskId>,
 }
 
 impl Model {
@@ -77,6 +81,70 @@ impl Model {
             self.cluster.add_snapshot(name, "s", &nodes);
             let parts = &self.cluster.volume(name).snapshots["s"].parts;
             self.disks.extend(parts.iter().map(|(node, part)| ((node.clone(), part.disk.id), true)));
+        }
+    }
+
+    fn exists(&self, node: &str, disk: &Disk) -> bool {
+        self.disks.get(&(node.to_owned(), disk.id)) == Some(&true)
+    }
+
+    /// Removes a node's part of each snapshot that also exists on another node, without changing the catalog.
+    fn lose_parts(&mut self, node: &'static str, name: &str) {
+        // No protocol can save a snapshot whose part vanishes between its check and the commit that relies on that check.
+        self.in_flight.clear();
+        let Some(volume) = self.cluster.state.catalog().volumes.get(name).cloned() else { return };
+        for snapshot in volume.snapshots.values() {
+            let has_other = snapshot.parts.iter().any(|(other, part)| other != node && self.exists(other, &part.disk));
+            if let Some(part) = snapshot.parts.get(node).filter(|_| has_other) {
+                self.disks.remove(&(node.to_owned(), part.disk.id));
+                self.vanished.insert(part.disk.id);
+            }
+        }
+    }
+
+    /// Checks the parts in the daemon's view, and commits the due changes or else transfers a snapshot.
+    fn work_on_parts(&mut self, node: &'static str, name: &'static str, is_calm: bool) {
+        let view = Arc::clone(&self.views[node]);
+        let Some(volume) = view.catalog().volumes.get(name) else { return };
+        let own = volume
+            .snapshots
+            .values()
+            .filter_map(|it| it.parts.get(node).map(|part| &part.disk).or(it.missing.get(node)));
+        let presence: PartPresence = own.map(|disk| (disk.id, self.exists(node, disk))).collect();
+        let has_source = |snapshot: &&Snapshot| {
+            snapshot.parts.iter().any(|(it, part)| is_online(&self.cluster.state, it) && self.exists(it, &part.disk))
+        };
+        let incoming = volume.snapshots.values().filter(has_source).find_map(|it| it.incoming.get(node));
+        // A daemon waits for the outcome of its transfer, so it does not build a disk again that has become a part.
+        let is_new = |disk: &&Disk| !self.vanished.contains(&disk.id);
+        let incoming = incoming.filter(is_new).filter(|_| due_part_changes(&view, name, node, &presence).is_empty());
+        if let Some(disk) = incoming {
+            let fate = if is_calm { 2 } else { self.below(8) };
+            *self.disks.entry((node.to_owned(), disk.id)).or_default() |= fate > 0;
+            if fate < 2 {
+                return self.restart(node);
+            }
+        }
+        let record = |edit: &mut Edit<'_>, _: &NodeOffers| {
+            edit.require_safety_level();
+            match incoming {
+                Some(disk) => record_transfer(edit, name, node, disk.id, "/pool/part"),
+                None => change_parts(edit, name, node, &presence),
+            }
+            Ok(())
+        };
+        let ((), entry) = self.cluster.propose(record).unwrap();
+        self.submit(entry, is_calm);
+    }
+
+    /// Checks that every snapshot of a volume that still exists has a listed part that exists.
+    fn check_snapshots(&mut self) {
+        for (name, volume) in &self.cluster.state.catalog().volumes {
+            self.snapshots.extend(volume.snapshots.keys().map(|snapshot| (volume.id, snapshot.clone())));
+            for (_, snapshot) in self.snapshots.iter().filter(|(id, _)| *id == volume.id) {
+                let mut parts = volume.snapshots.get(snapshot).into_iter().flat_map(|it| &it.parts);
+                assert!(parts.any(|(node, part)| self.exists(node, &part.disk)), "{name}@{snapshot} is lost");
+            }
         }
     }
 
@@ -145,13 +213,15 @@ impl Model {
         self.views.insert(node, Arc::new(self.cluster.state.clone()));
     }
 
-    fn check(&self) {
+    fn check(&mut self) {
+        self.check_snapshots();
         let catalog = self.cluster.state.catalog();
         let named: BTreeSet<_> = catalog.disk_ids().into_iter().collect();
         assert_eq!(named.len(), catalog.disks().count(), "a disk is in two places");
         assert!(self.disks.keys().all(|disk| named.contains(disk)), "a disk has leaked");
         for (name, volume) in &catalog.volumes {
             let parts = volume.snapshots.values().flat_map(|it| &it.parts).map(|(node, part)| (node, &part.disk));
+            let parts = parts.filter(|(_, disk)| !self.vanished.contains(&disk.id));
             for (node, disk) in volume.copies.iter().map(|(node, copy)| (node, &copy.disk)).chain(parts) {
                 assert_eq!(self.disks.get(&(node.clone(), disk.id)), Some(&true), "{name} has lost a disk on {node}");
             }
@@ -193,6 +263,8 @@ impl Model {
             25..=40 if !is_up => self.restart(node),
             _ if !is_up => {}
             25..=50 => self.schedule(node, name),
+            51 => self.lose_parts(node, name),
+            52..=59 => self.work_on_parts(node, name, false),
             _ => self.work(node, name, false),
         }
     }
@@ -200,10 +272,11 @@ impl Model {
     /// Starts all nodes, and lets everything finish.
     fn calm_down(&mut self) {
         NODES.into_iter().for_each(|node| self.restart(node));
-        for _ in 0..10 {
+        for _ in 0..20 {
             for (node, name) in NODES.into_iter().flat_map(|node| VOLUMES.map(|name| (node, name))) {
                 self.schedule(node, name);
                 self.work(node, name, true);
+                self.work_on_parts(node, name, true);
                 self.check();
             }
             self.cluster.advance();
@@ -215,7 +288,15 @@ impl Model {
 fn no_disk_is_leaked_or_lost_and_every_operation_ends() {
     let seen = run_seeds(false);
     assert!(
-        seen.iter().eq(&["disk-replaced", "operation-undone", "rolled-back", "volume-created", "volume-deleted"]),
+        seen.iter().eq(&[
+            "disk-replaced",
+            "operation-undone",
+            "rolled-back",
+            "snapshot-lost",
+            "snapshot-stored",
+            "volume-created",
+            "volume-deleted"
+        ]),
         "{seen:?}"
     );
 }
@@ -240,6 +321,8 @@ fn run_seeds(changes_hosts: bool) -> BTreeSet<&'static str> {
             running: BTreeMap::new(),
             in_flight: Vec::new(),
             changes_hosts,
+            snapshots: BTreeSet::new(),
+            vanished: BTreeSet::new(),
         };
         println!("seed {seed}");
         for _ in 0..1000 {
@@ -254,6 +337,10 @@ fn run_seeds(changes_hosts: bool) -> BTreeSet<&'static str> {
             state.catalog()
         );
         assert_eq!(model.disks.len(), state.catalog().disks().count());
+        for volume in state.catalog().volumes.values() {
+            let mut disks = volume.snapshots.values().flat_map(Snapshot::disks);
+            assert!(disks.all(|(node, _)| volume.copies.contains_key(node)), "a snapshot has not followed its copy");
+        }
         seen.extend(state.timeline.after(0).filter_map(|event| Some(event.storage()?.0.name())));
     }
     seen

@@ -216,6 +216,8 @@ fn node_that_joins_again_is_checked_and_refilled_once() {
     full.record("b", "data", &build, &StepResult::Failed { reason: "no room".into() });
     assert!(due_steps(&full.state, "b", "data").iter().all(|step| matches!(step, Step::RemoveDisk { .. })));
     cluster.settle("data");
+    assert_eq!(cluster.volume("data").snapshots["s"].parts.len(), 2, "the part may have outlasted the copy");
+    cluster.check_parts("b", Some(false));
     assert!(cluster.in_sync("data") == ["a"] && cluster.volume("data").snapshots["s"].parts.keys().eq(["a"]));
 }
 

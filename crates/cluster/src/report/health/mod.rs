@@ -3,6 +3,8 @@
 //! The inputs are the replicated state and which members are reachable, so the members of one partition compute the same
 //! list. An arbiter, which has no disks, learns about storage from the nodes' [reports](crate::storage).
 
+mod snapshots;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -200,6 +202,7 @@ pub fn of_storage(
             found.extend(of_grant(state, configuration, (&service, &resource), &nodes, advice));
         }
     }
+    found.extend(snapshots::warnings(state.catalog()));
     found
 }
 

@@ -69,6 +69,10 @@ pub enum StorageKind {
     HostAdded,
     /// A copy or diskless host was removed from a volume.
     HostRemoved,
+    /// A node has received an existing snapshot, or has found its missing part again. The detail is the snapshot's name.
+    SnapshotStored,
+    /// A node no longer has its part of a snapshot. The detail is the snapshot's name.
+    SnapshotLost,
     /// An event that a later release reports.
     #[serde(other)]
     Unknown,
@@ -95,7 +99,7 @@ const fn kind_info(
 }
 
 #[rustfmt::skip]
-const KIND_INFO: [KindInfo; 27] = {
+const KIND_INFO: [KindInfo; 29] = {
     use {EventKind::{Failed, Started, Stopped}, StorageKind as S};
     [
         kind_info(S::DiskFailed, "disk-failed", Failed, "disk", "disk of {services} failed on {node}: {detail}"),
@@ -122,6 +126,8 @@ const KIND_INFO: [KindInfo; 27] = {
         kind_info(S::SnapshotCreated, "snapshot-created", Stopped, "snapshot", "snapshot {detail} of {services} created on {node}"),
         kind_info(S::SnapshotDeleted, "snapshot-deleted", Stopped, "snapshot deletion", "snapshot {detail} of {services} deleted"),
         kind_info(S::SnapshotFailed, "snapshot-failed", Failed, "snapshot", "snapshot of {services} failed: {detail}"),
+        kind_info(S::SnapshotStored, "snapshot-stored", Stopped, "snapshot storage", "snapshot {detail} of {services} stored on {node}"),
+        kind_info(S::SnapshotLost, "snapshot-lost", Failed, "snapshot storage", "snapshot {detail} of {services} lost on {node}"),
         kind_info(S::RolledBack, "rolled-back", Stopped, "rollback", "volume {services} rolled back to snapshot {detail}"),
         kind_info(S::BackupFinished, "backup-finished", Stopped, "backup", "backup of {services} finished on {node}: {detail}"),
         kind_info(S::BackupFailed, "backup-failed", Failed, "backup", "backup of {services} failed on {node}: {detail}"),

@@ -1,0 +1,31 @@
+//! The warnings about snapshots that are lost, have a missing part, or are on none of their volume's copies.
+
+use super::{HealthWarning, warning};
+use crate::catalog::{Catalog, Snapshot, Volume};
+
+pub(super) fn warnings(catalog: &Catalog) -> impl Iterator<Item = HealthWarning> {
+    catalog.volumes.iter().flat_map(|(volume, record)| {
+        record.snapshots.iter().filter_map(move |(name, snapshot)| of_snapshot(volume, record, name, snapshot))
+    })
+}
+
+fn of_snapshot(volume: &str, record: &Volume, name: &str, snapshot: &Snapshot) -> Option<HealthWarning> {
+    let nodes = snapshot.missing.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+    if snapshot.is_lost() {
+        return Some(warning(
+            volume,
+            format!("the snapshot {name} is lost: its disk is missing on {nodes}"),
+            "the snapshot can be used again if its disk returns",
+            format!("shimai snapshot delete {volume} {name}    (if the disk is gone for good)"),
+        ));
+    }
+    let fact = if nodes.is_empty() {
+        let node =
+            snapshot.parts.keys().next().filter(|_| !snapshot.parts.keys().any(|it| record.copies.contains_key(it)))?;
+        format!("the snapshot {name} is only on {node}, which no longer has a copy of the volume")
+    } else {
+        format!("the disk of the snapshot {name} is missing on {nodes}")
+    };
+    let rule = "a copy that is in sync gets the snapshot from an online node that has it";
+    Some(warning(volume, fact, rule, format!("shimai why {volume}")))
+}

@@ -1,0 +1,69 @@
+//! A connection of its own for calls that carry disk contents, so that no heartbeat, lease or log entry waits behind them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::client::TlsStream;
+
+use super::link::{LinkError, MemberLink};
+use super::{CallError, Frame, FrameKind, HANDSHAKE_TIMEOUT, Lane, Transport, TransportShared, frame};
+
+/// A connection to one member, with the same authentication as the others. It connects at the first call and after a failure.
+#[derive(Debug)]
+pub struct DataConnection {
+    shared: Arc<TransportShared>,
+    node: String,
+    stream: Option<Box<TlsStream<TcpStream>>>,
+}
+
+impl Transport {
+    pub(crate) fn data_connection(&self, node: &str) -> DataConnection {
+        DataConnection { shared: Arc::clone(&self.shared), node: node.to_owned(), stream: None }
+    }
+}
+
+impl DataConnection {
+    /// Like [`Consensus::call`](crate::consensus::Consensus::call), over this connection.
+    ///
+    /// # Errors
+    /// The member cannot be reached, does not reply within `limit`, or refuses the call.
+    pub async fn call(&mut self, kind: &str, body: Vec<u8>, limit: Duration) -> Result<Vec<u8>, CallError> {
+        // A call that fails or is dropped closes the stream, so a late reply is never taken for that of the next call.
+        let mut stream = match self.stream.take() {
+            Some(stream) => stream,
+            None => Box::pin(self.connect()).await?,
+        };
+        let exchange = async {
+            Frame { id: 1, kind: FrameKind::Request, topic: format!("call {kind}"), body }.write(&mut stream).await?;
+            Frame::read(&mut stream, frame::MESSAGE_BYTES_MAX).await
+        };
+        let reply =
+            timeout(limit, exchange).await.map_err(|_| CallError::TimedOut { node: self.node.clone(), limit })?;
+        let reply = reply.map_err(|_| CallError::Lost(self.node.clone()))?;
+        if reply.kind != FrameKind::Reply {
+            return Err(CallError::Failed {
+                node: self.node.clone(),
+                why: String::from_utf8_lossy(&reply.body).into_owned(),
+            });
+        }
+        self.stream = Some(stream);
+        Ok(reply.body)
+    }
+
+    /// Connects to the first address of the member that works.
+    async fn connect(&self) -> Result<Box<TlsStream<TcpStream>>, CallError> {
+        let addresses = self.shared.directory.borrow().members.get(&self.node).map(|member| member.addresses.clone());
+        let mut why = "it is not a member".to_owned();
+        for address in addresses.unwrap_or_default() {
+            let link = MemberLink::new(address, Lane::Bulk);
+            let connected = timeout(HANDSHAKE_TIMEOUT, link.connect(&self.shared, &self.node)).await;
+            match connected.unwrap_or(Err(LinkError::TimedOut(HANDSHAKE_TIMEOUT))) {
+                Ok((stream, _)) => return Ok(Box::new(stream)),
+                Err(error) => why = format!("{address}: {error}"),
+            }
+        }
+        Err(CallError::Unreachable { node: self.node.clone(), why })
+    }
+}

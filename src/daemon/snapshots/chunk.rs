@@ -1,0 +1,259 @@
+//! The unit in which a snapshot travels between nodes: how it is read, encoded and written. The disk accesses block.
+//!
+//! ```text
+//! | data … | offset: 8 | zeroes: 8 | CRC-32C of all before: 4 |
+//! ```
+//!
+//! Numbers are big-endian. From `offset` on, the snapshot has `zeroes` zero bytes and then `data`.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use nix::errno::Errno;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use nix::unistd::{Whence, lseek};
+
+/// The most data in a chunk. The thread that sends heartbeats encrypts it, which must take about a millisecond at most.
+const DATA_BYTES_MAX: u64 = 1 << 20;
+
+/// The most zeroes that are read for one chunk, so that the reply comes in time from a device that reports no holes.
+const SCAN_BYTES_MAX: u64 = 32 << 20;
+
+/// The unit in which unchanged data is left unwritten. It is the smallest chunk size of a thin pool.
+const BLOCK_BYTES: usize = 64 << 10;
+
+/// The number of bytes written between two flushes. A large backlog would delay the cluster log on the same disk.
+const UNFLUSHED_BYTES_MAX: usize = 16 << 20;
+
+static ZEROES: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+
+/// A range of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Chunk {
+    offset: u64,
+    zeroes: u64,
+    data: Vec<u8>,
+}
+
+impl Chunk {
+    /// Reads the chunk at `offset` of a snapshot that has `size` bytes.
+    pub(super) fn read(path: &Path, offset: u64, size: u64) -> io::Result<Self> {
+        if offset >= size {
+            return Err(ErrorKind::InvalidInput.into());
+        }
+        let file = File::open(path)?;
+        // Without this check, the missing end of a truncated file would look like a hole.
+        file.read_exact_at(&mut [0], size - 1)?;
+        let mut start = offset;
+        for _ in 0..SCAN_BYTES_MAX / DATA_BYTES_MAX {
+            start = next_data(&file, start).min(size);
+            let mut data = vec![0; DATA_BYTES_MAX.min(size - start) as usize];
+            file.read_exact_at(&mut data, start)?;
+            if start == size || !data.chunks(BLOCK_BYTES).all(is_zero) {
+                return Ok(Self { offset, zeroes: start - offset, data });
+            }
+            start += data.len() as u64;
+        }
+        Ok(Self { offset, zeroes: start - offset, data: Vec::new() })
+    }
+
+    /// The offset of the next chunk.
+    pub(super) fn end(&self) -> u64 {
+        self.offset.saturating_add(self.zeroes).saturating_add(self.data.len() as u64)
+    }
+
+    pub(super) fn encode(self) -> Vec<u8> {
+        let mut bytes = self.data;
+        bytes.extend(self.offset.to_be_bytes());
+        bytes.extend(self.zeroes.to_be_bytes());
+        bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+        bytes
+    }
+
+    /// Returns `None` unless `bytes` are an intact chunk at `offset` of a snapshot that has `size` bytes.
+    pub(super) fn decode(bytes: &[u8], offset: u64, size: u64) -> Option<Self> {
+        let (checked, checksum) = bytes.split_last_chunk()?;
+        let (rest, zeroes) = checked.split_last_chunk()?;
+        let (data, found) = rest.split_last_chunk()?;
+        let chunk = Self { offset: u64::from_be_bytes(*found), zeroes: u64::from_be_bytes(*zeroes), data: data.into() };
+        let is_expected = chunk.offset == offset && offset < chunk.end() && chunk.end() <= size;
+        (is_expected && crc32c::crc32c(checked) == u32::from_be_bytes(*checksum)).then_some(chunk)
+    }
+}
+
+/// What a new disk holds before the chunks are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum InitialContents {
+    /// Zeroes, which stay unallocated.
+    Zeroes,
+    /// The data of another snapshot. Equal blocks stay shared with it.
+    OtherSnapshot,
+    /// Anything, so every block is written.
+    Undefined,
+}
+
+/// Writes chunks to a new disk, and reads back what it has written.
+pub(super) struct ChunkWriter<'a> {
+    file: File,
+    initial: InitialContents,
+    /// The offset, length and checksum of each block since the last flush.
+    unverified: Vec<(u64, usize, u32)>,
+    /// Called after each flush. An error ends the writing.
+    may_continue: &'a dyn Fn() -> io::Result<()>,
+}
+
+impl<'a> ChunkWriter<'a> {
+    pub(super) fn open(
+        path: &Path,
+        initial: InitialContents,
+        may_continue: &'a dyn Fn() -> io::Result<()>,
+    ) -> io::Result<Self> {
+        let file = File::options().read(true).write(true).open(path)?;
+        // Readahead would fill the cache for preallocated ranges, which then no longer count as holes.
+        posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM)?;
+        Ok(Self { file, initial, unverified: Vec::new(), may_continue })
+    }
+
+    pub(super) fn write(&mut self, chunk: &Chunk) -> io::Result<()> {
+        let (mut offset, data_start) = (chunk.offset, chunk.offset + chunk.zeroes);
+        while offset < data_start && self.initial != InitialContents::Zeroes {
+            offset = next_data(&self.file, offset).min(data_start);
+            let length = (BLOCK_BYTES as u64).min(data_start - offset);
+            self.write_block(offset, &ZEROES[..length as usize])?;
+            offset += length;
+        }
+        let mut blocks = (data_start..).step_by(BLOCK_BYTES).zip(chunk.data.chunks(BLOCK_BYTES));
+        blocks.try_for_each(|(offset, block)| self.write_block(offset, block))
+    }
+
+    fn write_block(&mut self, offset: u64, block: &[u8]) -> io::Result<()> {
+        let is_there = match self.initial {
+            InitialContents::Zeroes => is_zero(block),
+            InitialContents::OtherSnapshot => self.read_block(offset, block.len())? == block,
+            InitialContents::Undefined => false,
+        };
+        if is_there {
+            return Ok(());
+        }
+        self.file.write_all_at(block, offset)?;
+        self.unverified.push((offset, block.len(), crc32c::crc32c(block)));
+        if self.unverified.len() >= UNFLUSHED_BYTES_MAX / BLOCK_BYTES {
+            self.flush()?;
+            (self.may_continue)()?;
+        }
+        Ok(())
+    }
+
+    fn read_block(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let mut block = vec![0; length];
+        self.file.read_exact_at(&mut block, offset).map(|()| block)
+    }
+
+    /// Makes the written blocks durable, and checks that the disk returns them.
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        self.file.sync_data()?;
+        posix_fadvise(&self.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
+        for (offset, length, checksum) in std::mem::take(&mut self.unverified) {
+            if crc32c::crc32c(&self.read_block(offset, length)?) != checksum {
+                let message = format!("the disk returns other data than was written at byte {offset}");
+                return Err(io::Error::new(ErrorKind::InvalidData, message));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_zero(block: &[u8]) -> bool {
+    *block == ZEROES[..block.len()]
+}
+
+/// The first offset from `offset` on that is not in a hole, or `u64::MAX` if only a hole follows.
+fn next_data(file: &File, offset: u64) -> u64 {
+    match lseek(file, offset.cast_signed(), Whence::SeekData) {
+        Ok(data) => data.cast_unsigned(),
+        Err(Errno::ENXIO) => u64::MAX,
+        // Block devices do not report holes.
+        Err(_) => offset,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use tempfile::NamedTempFile;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const SIZE: u64 = 6 * MIB + 4096;
+
+    /// A sparse file with one byte at each of `offsets`.
+    fn image(size: u64, offsets: &[u64]) -> NamedTempFile {
+        let file = NamedTempFile::new().unwrap();
+        file.as_file().set_len(size).unwrap();
+        offsets.iter().for_each(|offset| file.as_file().write_all_at(&[7], *offset).unwrap());
+        file
+    }
+
+    /// Copies `source` to `target`, and returns the number of blocks written.
+    fn transfer(source: &NamedTempFile, target: &NamedTempFile, initial: InitialContents) -> usize {
+        let (mut writer, mut offset) = (ChunkWriter::open(target.path(), initial, &|| Ok(())).unwrap(), 0);
+        while offset < SIZE {
+            let chunk =
+                Chunk::decode(&Chunk::read(source.path(), offset, SIZE).unwrap().encode(), offset, SIZE).unwrap();
+            writer.write(&chunk).unwrap();
+            offset = chunk.end();
+        }
+        let written = writer.unverified.len();
+        writer.flush().unwrap();
+        assert!(fs::read(source).unwrap() == fs::read(target).unwrap(), "{initial:?}");
+        written
+    }
+
+    #[test]
+    fn transfer_gives_equal_data_and_writes_only_what_the_new_disk_lacks() {
+        let source = image(SIZE, &[2 * MIB + 5, SIZE - 1]);
+        assert_eq!(transfer(&source, &image(SIZE, &[]), InitialContents::Zeroes), 2);
+        assert_eq!(transfer(&source, &image(SIZE, &[0, 2 * MIB + 5, SIZE - 1]), InitialContents::OtherSnapshot), 1);
+        let used = image(0, &[]);
+        fs::write(&used, vec![9; SIZE as usize]).unwrap();
+        assert_eq!(transfer(&source, &used, InitialContents::Undefined), 97);
+    }
+
+    #[test]
+    fn hole_of_any_length_is_one_chunk_but_a_truncated_source_is_an_error() {
+        let (size, source) = (1 << 40, image(1 << 40, &[]));
+        assert_eq!(Chunk::read(source.path(), 0, size).unwrap(), Chunk { offset: 0, zeroes: size, data: Vec::new() });
+        assert!(Chunk::read(source.path(), 0, size + 1).is_err() && Chunk::read(source.path(), size, size).is_err());
+    }
+
+    #[test]
+    fn damaged_misplaced_or_empty_chunk_is_refused() {
+        let bytes = Chunk { offset: 1, zeroes: 2, data: vec![3] }.encode();
+        assert_eq!(bytes[..17], [3, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2]);
+        assert_eq!(
+            [(1, 4), (0, 4), (1, 3)].map(|(at, size)| Chunk::decode(&bytes, at, size).is_some()),
+            [true, false, false]
+        );
+        for index in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[index] ^= 1;
+            assert_eq!((Chunk::decode(&damaged, 1, 9), Chunk::decode(&bytes[..index], 1, 9)), (None, None));
+        }
+        assert_eq!(Chunk::decode(&Chunk { offset: 1, zeroes: 0, data: Vec::new() }.encode(), 1, 4), None);
+    }
+
+    #[test]
+    fn writer_fails_if_the_disk_changes_a_block_or_its_caller_objects() {
+        let (target, is_full) = (image(32 * MIB, &[]), || Err(io::Error::from(ErrorKind::StorageFull)));
+        let mut writer = ChunkWriter::open(target.path(), InitialContents::Zeroes, &is_full).unwrap();
+        writer.write(&Chunk { offset: 0, zeroes: 0, data: vec![1; 512] }).unwrap();
+        target.as_file().write_all_at(&[2], 9).unwrap();
+        assert_eq!(writer.flush().unwrap_err().kind(), ErrorKind::InvalidData);
+        let large = Chunk { offset: 0, zeroes: 0, data: vec![1; UNFLUSHED_BYTES_MAX] };
+        assert_eq!(writer.write(&large).unwrap_err().kind(), ErrorKind::StorageFull);
+    }
+}

@@ -1,0 +1,205 @@
+//! Compares this node's parts of finished snapshots with the catalog, and runs the transfers that are due.
+//!
+//! Each volume with snapshots has a task here, apart from that of its steps, so a long transfer delays no operation.
+//!
+//! Not here: which part belongs where (`cluster::catalog`).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, timeout};
+
+use super::lock;
+use super::transfer::{Transfer, TransferError, pool_of};
+use crate::cluster::catalog::{self, Disk, DiskId, Edit, PartChange, PartPresence, Snapshot, Volume};
+use crate::cluster::state::ClusterState;
+use crate::daemon::node::Node;
+use crate::manager::Manager;
+
+/// How often a node looks for its parts while their volume does not change.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How often a node looks again while one of its parts is missing or incoming, or a change could not be committed.
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+
+/// The longest pause after a failed transfer. The pause grows with the time that the attempt took, which may have filled a pool.
+const TRANSFER_DELAY_MAX: Duration = Duration::from_secs(3600);
+
+/// Runs until the manager ends.
+pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
+    let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
+    let (mut previous, mut tasks) = (Arc::<ClusterState>::default(), JoinSet::new());
+    let mut wakers: BTreeMap<String, watch::Sender<()>> = BTreeMap::new();
+    while let Some(node) = node.upgrade() {
+        let state = Arc::clone(&states.borrow_and_update());
+        let mut known = std::mem::take(&mut wakers);
+        for (name, _) in state.catalog().volumes.iter().filter(|(_, volume)| is_involved(volume, node.name())) {
+            // A closed channel belongs to a task that has panicked.
+            let waker = known.remove(name).filter(|waker| !waker.is_closed()).unwrap_or_else(|| {
+                let (waker, woken) = watch::channel(());
+                let (node, manager) = (Arc::clone(&node), manager.clone());
+                tasks.spawn(PartsTask { node, manager, name: name.clone(), attempts: BTreeMap::new() }.run(woken));
+                waker
+            });
+            if has_changed(&previous, &state, name) {
+                waker.send_replace(());
+            }
+            wakers.insert(name.clone(), waker);
+        }
+        previous = state;
+        drop((known, node));
+        while tasks.try_join_next().is_some() {}
+        if states.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn is_involved(volume: &Volume, node: &str) -> bool {
+    volume
+        .snapshots
+        .values()
+        .any(|snapshot| volume.copies.contains_key(node) || snapshot.disks().any(|(it, _)| it == node))
+}
+
+fn has_changed(before: &ClusterState, now: &ClusterState, name: &str) -> bool {
+    let (old, new) = (before.catalog(), now.catalog());
+    before.members != now.members
+        || before.grants.record(name) != now.grants.record(name)
+        || old.version != new.version && old.volumes.get(name) != new.volumes.get(name)
+}
+
+/// The work of this node on the finished snapshots of one volume.
+struct PartsTask {
+    node: Arc<Node>,
+    manager: Weak<Manager>,
+    name: String,
+    /// The last attempt for each incoming disk.
+    attempts: BTreeMap<DiskId, Attempt>,
+}
+
+struct Attempt {
+    repeat_at: Instant,
+    problem: Option<String>,
+}
+
+impl PartsTask {
+    async fn run(mut self, mut woken: watch::Receiver<()>) {
+        loop {
+            woken.mark_unchanged();
+            let delay = Box::pin(self.run_once()).await.unwrap_or(RETRY_DELAY);
+            if let Ok(Err(_)) = timeout(delay, woken.changed()).await {
+                return self.set_problem(None);
+            }
+        }
+    }
+
+    /// Commits the due changes, or else runs one transfer. Returns the pause before the next pass, or `None` without quorum.
+    async fn run_once(&mut self) -> Option<Duration> {
+        let state = self.manager.upgrade()?.current_state()?;
+        let volume = state.catalog().volumes.get(&self.name)?;
+        let (node, shared, name) = (Arc::clone(&self.node), Arc::clone(&state), self.name.clone());
+        let presence =
+            spawn_blocking(move || find_disks(&node, &shared, &shared.catalog().volumes[&name])).await.ok()?;
+        let changes = catalog::due_part_changes(&state, &self.name, self.node.name(), &presence);
+        if !changes.is_empty() {
+            return self.commit_changes(&changes, &presence).await;
+        }
+        let incoming = incoming_disks(volume, self.node.name());
+        self.attempts.retain(|id, _| incoming.iter().any(|(_, disk)| disk.id == *id));
+        self.set_problem(self.attempts.values().find_map(|attempt| attempt.problem.clone()));
+        let repeat_at = |disk: &Disk| self.attempts.get(&disk.id).map(|attempt| attempt.repeat_at);
+        let next = incoming.iter().min_by_key(|(_, disk)| repeat_at(disk)).copied();
+        let due = next
+            .filter(|(_, disk)| repeat_at(disk) <= Some(Instant::now()) && self.may_receive(&state, volume, &presence));
+        if let Some((snapshot, disk)) = due {
+            self.transfer(snapshot, disk).await;
+            return Some(Duration::ZERO);
+        }
+        let is_settled =
+            incoming.is_empty() && volume.snapshots.values().all(|it| !it.missing.contains_key(self.node.name()));
+        Some(if is_settled { CHECK_INTERVAL } else { RETRY_DELAY })
+    }
+
+    /// A committed change wakes the task again at once.
+    async fn commit_changes(&self, changes: &[(String, PartChange)], presence: &PartPresence) -> Option<Duration> {
+        let (manager, volume) = (self.manager.upgrade()?, &self.name);
+        let demanding = changes.iter().find(|(_, change)| change.needs_safety_level());
+        let raises_level = demanding.is_some() && manager.supports_safety_level().await;
+        self.set_problem(demanding.filter(|_| !raises_level).map(|(snapshot, _)| {
+            format!(
+                "the snapshot {volume}@{snapshot} is missing on a node, and is copied there when every member is online with shimai 0.3.0 or later"
+            )
+        }));
+        let change = |edit: &mut Edit<'_>| {
+            if raises_level {
+                edit.require_safety_level();
+            }
+            catalog::change_parts(edit, volume, self.node.name(), presence);
+            Ok(())
+        };
+        manager.update_catalog(change).await.ok().map(|()| RETRY_DELAY)
+    }
+
+    /// Whether the copy is in its pool and has its data. Its resync gets the bandwidth and the space first, and without its disk the
+    /// pool `default`, which has no marker file, may be an empty mount point.
+    fn may_receive(&self, state: &ClusterState, volume: &Volume, presence: &PartPresence) -> bool {
+        let (name, node) = (&self.name, self.node.name());
+        let has_data =
+            if catalog::is_asynchronous(state, name, node) { catalog::is_filled } else { catalog::is_in_sync };
+        has_data(state, name, node)
+            && volume.copies.get(node).is_some_and(|copy| presence.get(&copy.disk.id) == Some(&true))
+    }
+
+    async fn transfer(&mut self, snapshot: &str, disk: &Disk) {
+        let (volume, started_at) = (&self.name, Instant::now());
+        let result = Transfer { node: &self.node, manager: &self.manager, volume, disk }.run().await;
+        let delay = match result {
+            Err(TransferError::Pool(_)) => (10 * started_at.elapsed()).clamp(RETRY_DELAY, TRANSFER_DELAY_MAX),
+            _ => RETRY_DELAY,
+        };
+        let problem = match result {
+            Ok(()) | Err(TransferError::Cancelled | TransferError::NoSource) => None,
+            Err(error) => Some(format!("cannot copy the snapshot {volume}@{snapshot} to this node: {error}")),
+        };
+        self.attempts.insert(disk.id, Attempt { repeat_at: Instant::now() + delay, problem });
+    }
+
+    fn set_problem(&self, problem: Option<String>) {
+        let mut problems = lock(&self.node.snapshots.transfer_problems);
+        let Some(problem) = problem else { return drop(problems.remove(&self.name)) };
+        if problems.insert(self.name.clone(), problem.clone()).as_ref() != Some(&problem) {
+            tracing::warn!(resource = self.name, "{problem}; trying again");
+        }
+    }
+}
+
+/// The disks that a node has to fill, with the names of their snapshots, oldest first.
+fn incoming_disks<'a>(volume: &'a Volume, node: &str) -> Vec<(&'a String, &'a Disk)> {
+    let mut snapshots: Vec<(&String, &Snapshot)> = volume.snapshots.iter().collect();
+    snapshots.sort_by_key(|(_, snapshot)| snapshot.at);
+    snapshots.into_iter().filter_map(|(name, snapshot)| Some((name, snapshot.incoming.get(node)?))).collect()
+}
+
+/// Looks for this node's copy of a volume, and for its ready and missing parts. It blocks.
+fn find_disks(node: &Node, state: &ClusterState, volume: &Volume) -> PartPresence {
+    let parts = volume.snapshots.values().filter_map(|snapshot| {
+        let ready = snapshot.parts.get(node.name()).filter(|part| part.is_ready).map(|part| &part.disk);
+        Some((ready.or_else(|| snapshot.missing.get(node.name()))?, snapshot.size))
+    });
+    let copy = volume.copies.get(node.name()).map(|copy| (&copy.disk, 0));
+    parts.chain(copy).filter_map(|(disk, size)| Some((disk.id, is_present(node, state, disk, size)?))).collect()
+}
+
+/// Whether a disk exists and is not truncated. `None` if its pool is unreachable.
+fn is_present(node: &Node, state: &ClusterState, disk: &Disk, size: u64) -> Option<bool> {
+    match std::fs::metadata(&disk.path) {
+        Ok(found) => Some(!found.is_file() || found.len() >= size),
+        Err(error) if disk.pool.is_none() => (error.kind() == std::io::ErrorKind::NotFound).then_some(false),
+        // A logical volume may be inactive, and a file system unmounted.
+        Err(_) => pool_of(node, state, disk).ok()?.exists(disk).ok(),
+    }
+}
