@@ -10,6 +10,7 @@
 //!
 //! `replica::split_brain::snapshot` decides which blocks are saved and when.
 
+mod expiry;
 mod file;
 mod format;
 mod generation_times;
@@ -28,6 +29,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::expiry::Expiry;
 use self::file::StoreFile;
 pub use self::format::SnapshotHeader;
 use self::generation_times::GenerationTimes;
@@ -75,7 +77,7 @@ pub(in crate::engine) struct SnapshotStore {
     spec: Option<UndoSpec>,
     sender: Option<mpsc::Sender<Job>>,
     thread: Option<JoinHandle<()>>,
-    headers: BTreeMap<SnapshotKey, SnapshotHeader>,
+    headers: BTreeMap<SnapshotKey, (SnapshotHeader, Expiry)>,
     /// The start times of this node's generations, for each volume.
     generation_times: BTreeMap<usize, GenerationTimes>,
 }
@@ -109,8 +111,8 @@ impl SnapshotStore {
             return (Self { spec, sender: None, thread: None, headers, generation_times }, Vec::new());
         };
         let ScanResult { stores, last } = scan::scan(undo, settings);
-        let mut headers: BTreeMap<SnapshotKey, SnapshotHeader> =
-            stores.iter().map(|(key, store)| (*key, store.header().clone())).collect();
+        let mut headers: BTreeMap<_, _> =
+            stores.iter().map(|(key, store)| (*key, with_expiry(store.header(), undo))).collect();
         let numbers = last.into_iter().map(|(volume, last)| Event::SnapshotNumbersTaken { volume, last });
         let whole =
             stores.iter().map(|(key, store)| Event::SnapshotFound { volume: key.0, found: store.describe(key.1) });
@@ -130,7 +132,7 @@ impl SnapshotStore {
             Err(error) => {
                 let reason = format!("cannot start a thread for snapshots: {error}");
                 tracing::error!(resource = settings.name, "{reason}");
-                for ((_, number), header) in std::mem::take(&mut headers) {
+                for ((_, number), (header, _)) in std::mem::take(&mut headers) {
                     let path = directory(undo).join(file_name(&header.resource, header.volume, number));
                     scan::mark_unusable(&header.resource, &path, &reason);
                 }
@@ -157,7 +159,7 @@ impl SnapshotStore {
         let work = match operation {
             StoreOperation::Begin(facts) => {
                 let header = header(settings, key.0, &facts);
-                self.headers.insert(key, header.clone());
+                self.headers.extend(self.spec.as_ref().map(|spec| (key, with_expiry(&header, spec))));
                 Work::Begin(Box::new(header))
             }
             other => {
@@ -193,18 +195,20 @@ impl SnapshotStore {
 
     /// Returns a snapshot's header, and its expiry time in seconds since 1970.
     pub(in crate::engine) fn header_and_expiry(&self, volume: usize, number: u64) -> Option<(&SnapshotHeader, u64)> {
-        let header = self.headers.get(&(volume, number))?;
-        Some((header, header.created.saturating_add(self.spec.as_ref()?.retention.as_secs())))
+        self.headers.get(&(volume, number)).map(|(header, expiry)| (header, expiry.seconds))
     }
 
     /// Returns the expired snapshots, and the time until the next one expires.
     pub(in crate::engine) fn expired(&self) -> (Vec<SnapshotKey>, Option<Duration>) {
-        let now = seconds_now();
-        let ends = self.headers.keys().filter_map(|key| Some((*key, self.header_and_expiry(key.0, key.1)?.1)));
-        let (expired, left): (Vec<_>, Vec<_>) = ends.partition(|(_, end)| *end <= now);
-        let next = left.into_iter().map(|(_, end)| Duration::from_secs(end - now)).min();
+        let remaining = self.headers.iter().map(|(key, (_, it))| (*key, it.remaining(seconds_now(), clock::now())));
+        let (expired, left): (Vec<_>, Vec<_>) = remaining.partition(|(_, remaining)| remaining.is_zero());
+        let next = left.into_iter().map(|(_, remaining)| remaining).min();
         (expired.into_iter().map(|(key, _)| key).collect(), next)
     }
+}
+
+fn with_expiry(header: &SnapshotHeader, spec: &UndoSpec) -> (SnapshotHeader, Expiry) {
+    (header.clone(), Expiry::new(header.created, spec.retention, seconds_now(), clock::now()))
 }
 
 fn load_generation_times(undo: &UndoSpec, settings: &Settings) -> BTreeMap<usize, GenerationTimes> {

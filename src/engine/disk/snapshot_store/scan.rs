@@ -1,6 +1,6 @@
 //! Scans a resource's undo snapshot files when it comes up, before any disk is attached.
 //!
-//! Unfinished, superseded and expired snapshots are deleted. An unusable one is renamed, because its disk will now be
+//! Unfinished and superseded snapshots are deleted. An unusable one is renamed, because its disk will now be
 //! written without updating it, and a later start that can read it must not treat it as complete. The disk comes up in
 //! any case; it takes priority over the snapshot.
 //!
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::file::StoreFile;
-use super::{SnapshotKey, seconds_now, sync_directory};
+use super::{SnapshotKey, sync_directory};
 use crate::engine::specification::UndoSpec;
 use crate::replica::settings::Settings;
 
@@ -51,7 +51,7 @@ pub(super) fn parse_name(name: &str) -> Option<(&str, u16, u64, bool)> {
 #[derive(Debug)]
 enum FileState {
     Complete(StoreFile),
-    /// The snapshot has expired, or a newer one has superseded it.
+    /// A newer snapshot has superseded this one.
     Obsolete(StoreFile),
     Unfinished,
     Unusable(String),
@@ -85,13 +85,13 @@ pub(super) fn scan(spec: &UndoSpec, settings: &Settings) -> ScanResult {
             remove_if_expired(path, spec.retention);
             continue;
         }
-        match classify(path, spec.retention, newer.get(&key.0).copied()) {
+        match classify(path, newer.get(&key.0).copied()) {
             FileState::Complete(store) => {
                 newer.insert(key.0, NewerFile::Complete);
                 found.stores.insert(*key, store);
             }
             FileState::Obsolete(store) => {
-                tracing::info!(resource, path = %path.display(), "a snapshot has expired");
+                tracing::info!(resource, path = %path.display(), "removed a superseded snapshot");
                 newer.insert(key.0, NewerFile::Complete);
                 store.remove();
             }
@@ -113,19 +113,13 @@ pub(super) fn scan(spec: &UndoSpec, settings: &Settings) -> ScanResult {
     found
 }
 
-fn classify(path: &Path, retention: Duration, newer: Option<NewerFile>) -> FileState {
+fn classify(path: &Path, newer: Option<NewerFile>) -> FileState {
     if newer == Some(NewerFile::Unusable) {
         return FileState::Unusable(format!("{}: an unusable snapshot may have replaced it", path.display()));
     }
     match StoreFile::open(path) {
-        Ok(Some(store)) => {
-            let end = store.header().created.saturating_add(retention.as_secs());
-            if newer.is_some() || end <= seconds_now() {
-                FileState::Obsolete(store)
-            } else {
-                FileState::Complete(store)
-            }
-        }
+        Ok(Some(store)) if newer.is_some() => FileState::Obsolete(store),
+        Ok(Some(store)) => FileState::Complete(store),
         Ok(None) => FileState::Unfinished,
         Err(reason) => FileState::Unusable(reason),
     }
