@@ -13,6 +13,7 @@
 
 pub mod checkpoint;
 pub mod copies;
+pub(crate) mod identity;
 mod line;
 pub mod message;
 mod names;

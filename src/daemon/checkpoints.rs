@@ -1,12 +1,14 @@
-//! Handles the `checkpoint` verbs.
+//! Handles the `checkpoint` verbs, and the other requests of `backup`.
 
 use super::error::RequestError;
 use super::node::Node;
 use super::server::ReplySink;
 use crate::control::checkpoint::CheckpointStatus;
+use crate::control::identity::DataIdentity;
 use crate::control::{Request, Response, Verb};
 use crate::io::random::random_u64;
 use crate::io::{clock, date};
+use crate::model::generation_id::GenerationId;
 use crate::model::ids::CheckpointId;
 use crate::replica::event::Command;
 
@@ -46,6 +48,26 @@ pub(super) async fn perform(node: &Node, request: &Request, out: &ReplySink) -> 
         false => listed.iter().map(lines).collect::<Vec<_>>().join("\n"),
     };
     out.send(Response::Text(text)).await;
+    Ok(())
+}
+
+/// Sends what distinguishes a running resource from others of the same name.
+pub(super) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
+    let (resource, mut identity) = (node.require(name)?.resource(), DataIdentity::default());
+    if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) {
+        identity.cluster = Some(state.name.clone());
+        let volume = state.catalog().volumes.get(name).filter(|volume| volume.host(node.name()).is_some());
+        identity.volume_id = volume.map(|volume| volume.id);
+    }
+    if let Some(volume) = resource.volumes.first()
+        && let Ok(superblock) = super::generation_ids::read(volume).await
+    {
+        let set = &superblock.generations;
+        let all = [set.current].into_iter().chain(set.bitmap).chain(set.history);
+        identity.generations =
+            all.filter(|id| !id.is_none() && !id.is_just_created()).map(GenerationId::masked).collect();
+    }
+    out.send(Response::Text(serde_json::to_string(&identity).expect("an identity contains no maps"))).await;
     Ok(())
 }
 

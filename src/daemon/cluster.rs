@@ -57,6 +57,11 @@ pub(super) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Reply
         node.storage_reports.add(kind, node.require(resource)?.name(), node.name(), detail);
         return Ok(());
     }
+    if let [word, resource] = arguments.as_slice()
+        && word == crate::control::identity::COMMAND
+    {
+        return super::checkpoints::send_identity(node, resource, out).await;
+    }
     let to_request_error = |error: AdminError| from_admin_error(&error, arguments);
     let is_membership = arguments.first().is_some_and(|argument| argument == "cluster");
     let operation = if is_membership { Some(commands::read(&Configuration::default(), arguments)) } else { None };

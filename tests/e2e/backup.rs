@@ -1,6 +1,7 @@
 //! Checks that backups are point-in-time images whichever node takes them, and that QEMU reads the same data.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -310,4 +311,44 @@ fn keep_deletes_only_whole_old_chains_and_restore_takes_the_same_directory() {
     let refused = node.shimai(&["backup", "--keep", "2", RESOURCE, directory]);
     assert!(refused.err.contains("files that are not part of a backup"), "{refused:?}");
     assert_eq!(kept(), [3, 4, 5, 6]);
+}
+
+#[test]
+fn keep_replaces_a_damaged_chain_and_spares_the_last_good_one() {
+    let cluster = Cluster::with_primary(Options { disk_mib: 16, ..Options::default() });
+    let line = ["backup", "--keep", "2", RESOURCE, cluster.scratch().to_str().unwrap()];
+    let kept = || (1..=9).filter(|number| file(&cluster, *number, 0).exists()).collect::<Vec<_>>();
+    qemu_io(&cluster.a.nbd_uri(0), &["write -P 1 0 1M"]);
+    (1..=3).for_each(|_| drop(cluster.a.ok(&line)));
+    write_at(&file(&cluster, 3, 0), 2 << 16, &[0]);
+    let error = cluster.a.refused(&line, 20);
+    assert!(error.contains("000003/volume-0.qcow2: its checksum is wrong"), "{error}");
+    assert_eq!(kept(), [1, 2, 3, 4, 5]);
+    assert!(read_by_qemu(&cluster, 5, 0) == contents(&cluster.a));
+    cluster.a.ok(&line);
+    assert_eq!(kept(), [5, 6]);
+}
+
+#[test]
+fn keep_recognizes_its_resource_after_a_crash_and_spares_another_of_the_same_name() {
+    let [mut own, other] = [(); 2].map(|()| Cluster::with_primary(Options { disk_mib: 16, ..Options::default() }));
+    let line = ["backup", "--keep", "1", RESOURCE, other.scratch().to_str().unwrap()];
+    other.a.ok(&line);
+    own.a.ok(&line);
+    own.a.kill9();
+    own.b.kill9();
+    own.start();
+    own.up();
+    own.wait_in_sync();
+    own.b.ok(&line);
+    assert_eq!([1, 2, 3].map(|number| file(&other, number, 0).exists()), [true, false, true]);
+}
+
+#[test]
+fn backup_in_an_existing_directory_is_private() {
+    let cluster = Cluster::with_primary(Options { disk_mib: 16, ..Options::default() });
+    fs::create_dir(cluster.scratch().join(RESOURCE)).unwrap();
+    backup(&cluster, &cluster.b, "full");
+    let paths = [backup_dir(&cluster, 1).into(), file(&cluster, 1, 0)];
+    assert_eq!(paths.map(|path| fs::metadata(path).unwrap().mode() & 0o777), [0o700, 0o600]);
 }

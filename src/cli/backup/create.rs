@@ -2,20 +2,26 @@
 //! backup.
 
 use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
 use std::ops::Range;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::fcntl::{Flock, FlockArg};
 
+use super::inventory::{Inventory, ListedBackup};
+use super::origin::Origin;
 use super::pipeline::Pipeline;
 use super::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
-use super::retention::{chain_length, delete_old_backups};
+use super::retention::{Retention, remove_partial};
 use super::{Backup, BackupDirectory, CheckpointCommand, CheckpointName, file_name, send_request, status};
 use crate::cli::arguments::Common;
+use crate::cli::client::run_manager_command;
 use crate::cli::nbd::{Connection, ExportAddress};
 use crate::control::Response;
 use crate::control::checkpoint::CheckpointStatus;
+use crate::control::identity::{self, DataIdentity};
 use crate::control::status::ResourceStatus;
 use crate::model::ids::CheckpointId;
 use crate::model::state::{DiskState, Role};
@@ -44,48 +50,153 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     );
     let backup_dir = BackupDirectory(options.folder.join(&status.name));
     let _lock = lock(&backup_dir).with_context(|| backup_dir.0.display().to_string())?;
-    let (number, resource) = (backup_dir.last_number()? + 1, || status.name.clone());
-    let last = (number > 1).then(|| last_checkpoint(common, &status, &backup_dir, number - 1)).transpose();
-    let last = last.inspect_err(|why| remark!("{}: taking a full backup: {why:#}", status.name)).unwrap_or(None);
-    let keep = common.added.keep_backups;
-    // A chain can only be deleted whole, so it must end.
-    let is_chain_full =
-        keep.is_some_and(|keep| chain_length(&backup_dir, number - 1).is_ok_and(|length| length >= keep));
-    let parent = last.filter(|_| !options.full && !is_chain_full);
-    let (named, started) =
-        (|name: String| CheckpointName { resource: resource(), name }, backup_dir.0.join("last-begun"));
-    if let Some(killed) =
-        fs::read_to_string(&started).ok().filter(|name| last.is_some() && CheckpointId::parse(name) != last)
-    {
-        // The checkpoint may already have been deleted.
-        let _ = send_request(common, CheckpointCommand::Forget(named(killed)).request());
-    }
-    let create = CheckpointCommand::Create { resource: resource(), since: parent.map(|id| id.to_string()), json: true };
-    let created = checkpoints(common, &create)?.pop().context("the checkpoint no longer exists")?;
-    let recorded = fs::write(&started, &created.name).with_context(|| started.display().to_string());
-    let written = recorded.and_then(|()| write(&status, &created, parent, &backup_dir, number));
-    let written = written.map_err(|error| match why_images_ended(&status, &created) {
-        Some(cause) => anyhow!("no backup was made: {cause}"),
-        None => error,
-    });
-    let obsolete = if written.is_ok() { last.map(|id| id.to_string()) } else { Some(created.name.clone()) };
-    for command in [CheckpointCommand::Release(named(created.name))]
-        .into_iter()
-        .chain(obsolete.map(named).map(CheckpointCommand::Forget))
-    {
-        // Ignore errors: the exports time out, and the oldest checkpoints are dropped to make room.
-        let _ = send_request(common, command.request());
-    }
-    let kind = if parent.is_some() { "incremental" } else { "full" };
-    tell!("{}: {kind}, {} KiB read", backup_dir.backup_dir(number).display(), written? >> 10);
-    if let Some(keep) = keep {
-        let deleted =
-            delete_old_backups(&backup_dir, keep).context("the backup is complete, but old ones were not deleted")?;
-        if deleted > 0 {
-            tell!("{}: old backups deleted: {deleted}", status.name);
-        }
+    let run = Run { common, identity: fetch_identity(common, name)?, status, backup_dir };
+    let checkpoint = run.take_backup(options.full)?;
+    if let Some(keep) = common.added.keep_backups {
+        run.apply_retention(keep, checkpoint)?;
     }
     Ok(0)
+}
+
+/// One run of `backup`, which has locked the directory.
+struct Run<'a> {
+    common: &'a Common,
+    status: ResourceStatus,
+    identity: DataIdentity,
+    backup_dir: BackupDirectory,
+}
+
+impl Run<'_> {
+    /// Writes the next backup, and returns its checkpoint.
+    fn take_backup(&self, is_full: bool) -> Result<CheckpointId> {
+        let Self { common, status, identity, backup_dir } = self;
+        let (number, resource) = (backup_dir.last_number()? + 1, || status.name.clone());
+        let known = checkpoints(common, &CheckpointCommand::List { resource: resource(), json: true })?;
+        let known: Vec<_> = known.iter().filter_map(|it| CheckpointId::parse(&it.name)).collect();
+        let previous = Inventory::read(backup_dir)?.owned_by(identity, &known).pop();
+        let last = previous.as_ref().map(|it| CheckpointId(it.label.checkpoint));
+        let can_continue = number > 1
+            && self
+                .can_continue_chain(number - 1, previous.as_ref(), &known)
+                .inspect_err(|why| remark!("{}: taking a full backup: {why:#}", status.name))
+                .unwrap_or(false);
+        let parent = last.filter(|_| can_continue && !is_full);
+        let (named, started) =
+            (|name: String| CheckpointName { resource: resource(), name }, backup_dir.0.join("last-begun"));
+        if let Some(killed) =
+            fs::read_to_string(&started).ok().filter(|name| last.is_some() && CheckpointId::parse(name) != last)
+        {
+            // The checkpoint may already have been deleted.
+            let _ = send_request(common, CheckpointCommand::Forget(named(killed)).request());
+        }
+        let since = parent.map(|id| id.to_string());
+        let create = CheckpointCommand::Create { resource: resource(), since, json: true };
+        let created = checkpoints(common, &create)?.pop().context("the checkpoint no longer exists")?;
+        let checkpoint = CheckpointId::parse(&created.name).context("the checkpoint has an invalid name")?;
+        let origin = Origin::new(previous.map_or(checkpoint.0, |it| it.origin.series), identity);
+        let recorded = open_private(&started).and_then(|mut file| file.write_all(created.name.as_bytes()));
+        let written = recorded.with_context(|| started.display().to_string()).and_then(|()| {
+            let is_replaced = origin.contradicts(&Origin::new(0, &fetch_identity(common, &status.name)?));
+            ensure!(!is_replaced, "the volume {} was deleted in the meantime", status.name);
+            write(self, &created, (checkpoint, parent), &origin, number)
+        });
+        let written = written.map_err(|error| match why_images_ended(status, &created) {
+            Some(cause) => anyhow!("no backup was made: {cause}"),
+            None => error,
+        });
+        let obsolete = if written.is_ok() { last } else { Some(checkpoint) };
+        for command in [CheckpointCommand::Release(named(created.name))]
+            .into_iter()
+            .chain(obsolete.map(|id| CheckpointCommand::Forget(named(id.to_string()))))
+        {
+            // Ignore errors: the exports time out, and the oldest checkpoints are dropped to make room.
+            let _ = send_request(common, command.request());
+        }
+        let kind = if parent.is_some() { "incremental" } else { "full" };
+        tell!("{}: {kind}, {} KiB read", backup_dir.backup_dir(number).display(), written? >> 10);
+        Ok(checkpoint)
+    }
+
+    /// Whether `--keep` allows another backup in the chain that ends with backup `number`. Fails if an incremental
+    /// backup cannot be based on it. `previous` is the newest backup of this resource.
+    fn can_continue_chain(&self, number: u32, previous: Option<&ListedBackup>, known: &[CheckpointId]) -> Result<bool> {
+        let chains = self.backup_dir.chains(number)?;
+        ensure!(
+            chains.iter().map(|(volume, _)| *volume).eq(self.status.volumes.iter().map(|it| it.number)),
+            "the previous backup has different volumes"
+        );
+        ensure!(
+            previous.is_some_and(|it| it.number == number),
+            "the previous backup may be of another volume with the same name"
+        );
+        let chain = &chains[0].1;
+        let id = CheckpointId(chain[0].1.label.checkpoint);
+        ensure!(known.contains(&id), "this node does not know what has changed since checkpoint {id}");
+        // A chain can only be deleted whole, so it must end.
+        Ok(self.common.added.keep_backups.is_none_or(|keep| chain.len() < keep as usize))
+    }
+
+    /// Deletes old backups after the one with this checkpoint was written. Fails if it finds a damaged one.
+    fn apply_retention(&self, keep: u32, checkpoint: CheckpointId) -> Result<()> {
+        let (name, mut retention) = (&self.status.name, Retention::new(&self.backup_dir, keep));
+        if !self.delete_old_backups(&mut retention, checkpoint)? {
+            remark!("{name}: taking a full backup, because the newest chain is damaged");
+            let is_intact = self.delete_old_backups(&mut retention, self.take_backup(true)?)?;
+            ensure!(
+                is_intact,
+                "the new backup cannot be read back; check the storage of {}",
+                self.backup_dir.0.display()
+            );
+        }
+        if let Some(cause) = retention.damaged.values().next() {
+            bail!(
+                "the backup is complete, but an earlier one is damaged; check the storage, and delete that backup: {cause:#}"
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns false if the backup with this checkpoint has turned out not to be restorable.
+    fn delete_old_backups(&self, retention: &mut Retention<'_>, checkpoint: CheckpointId) -> Result<bool> {
+        let (name, inventory) = (&self.status.name, Inventory::read(&self.backup_dir)?);
+        let own = inventory.owned_by(&self.identity, &[checkpoint]);
+        let deleted =
+            retention.delete_old_backups(&own).context("the backup is complete, but old ones were not deleted")?;
+        if deleted > 0 {
+            tell!("{name}: old backups deleted: {deleted}");
+        }
+        let mut others = inventory.numbers;
+        others.retain(|number| own.binary_search_by_key(number, |it| it.number).is_err());
+        if !others.is_empty() {
+            let numbers = format_ranges(&others);
+            tell!(
+                "{name}: --keep does not delete these backups, which are unreadable or may be of another volume: {numbers}"
+            );
+        }
+        Ok(own.last().is_some_and(|it| it.label.checkpoint == checkpoint.0 && retention.is_restorable(it)))
+    }
+}
+
+/// Formats sorted backup numbers, such as `000001-000004,000007`.
+fn format_ranges(numbers: &[u32]) -> String {
+    let ranges = numbers.chunk_by(|one, next| one + 1 == *next).map(|range| match range {
+        [first, .., last] => format!("{first:06}-{last:06}"),
+        _ => format!("{:06}", range[0]),
+    });
+    ranges.collect::<Vec<_>>().join(",")
+}
+
+fn fetch_identity(common: &Common, resource: &str) -> Result<DataIdentity> {
+    match run_manager_command(&common.socket(), [identity::COMMAND, resource], common.deadline(false))? {
+        Ok(json) => serde_json::from_str(&json).context("cannot decode shimaid's reply"),
+        // A daemon before 0.3.0 refuses the request. Only checkpoints then show which backups are this resource's.
+        Err(_) => Ok(DataIdentity::default()),
+    }
+}
+
+/// Opens a file for writing without truncating it or following a link. Only its owner can read a new one.
+fn open_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW).open(path)
 }
 
 /// Why the daemon has ended the images of a checkpoint, if it has. It then refuses to open them, with the reason.
@@ -120,7 +231,7 @@ fn reason_to_use_peer(status: &ResourceStatus) -> Option<String> {
 
 fn lock(backup_dir: &BackupDirectory) -> Result<Flock<File>> {
     DirBuilder::new().recursive(true).mode(0o700).create(&backup_dir.0)?;
-    let lock = Flock::lock(File::create(backup_dir.0.join("lock"))?, FlockArg::LockExclusiveNonblock);
+    let lock = Flock::lock(open_private(&backup_dir.0.join("lock"))?, FlockArg::LockExclusiveNonblock);
     lock.map_err(|(_, errno)| anyhow!("another backup is being written to this directory ({errno})"))
 }
 
@@ -131,45 +242,23 @@ fn checkpoints(common: &Common, command: &CheckpointCommand) -> Result<Vec<Check
     )?)
 }
 
-/// Returns the checkpoint of backup `number`. Fails if an incremental backup cannot be based on it.
-fn last_checkpoint(
-    common: &Common,
-    status: &ResourceStatus,
-    backup_dir: &BackupDirectory,
-    number: u32,
-) -> Result<CheckpointId> {
-    let chains = backup_dir.chains(number)?;
-    ensure!(
-        chains.iter().map(|(volume, _)| *volume).eq(status.volumes.iter().map(|it| it.number)),
-        "the previous backup has different volumes"
-    );
-    let id = CheckpointId(chains[0].1[0].1.label.checkpoint);
-    let known = checkpoints(common, &CheckpointCommand::List { resource: status.name.clone(), json: true })?;
-    ensure!(
-        known.iter().any(|it| it.name == id.to_string()),
-        "this node does not know what has changed since checkpoint {id}"
-    );
-    Ok(id)
-}
-
 /// Writes backup `number` atomically, with all volumes or none. Returns the number of bytes read.
 fn write(
-    status: &ResourceStatus,
+    Run { status, backup_dir, .. }: &Run<'_>,
     created: &CheckpointStatus,
-    parent: Option<CheckpointId>,
-    backup_dir: &BackupDirectory,
+    (CheckpointId(checkpoint), parent): (CheckpointId, Option<CheckpointId>),
+    origin: &Origin,
     number: u32,
 ) -> Result<u64> {
     ensure!(
         created.images.len() == status.volumes.len(),
         "the checkpoint's exports have already closed; see shimaid's log"
     );
-    let checkpoint = CheckpointId::parse(&created.name).context("the checkpoint has an invalid name")?.0;
     let context = parent.map_or("base:allocation".into(), |id| format!("qemu:dirty-bitmap:{id}"));
-    let partial = backup_dir.0.join("partial");
+    let partial = backup_dir.partial_dir();
     // Remove the remains of a backup that was killed.
-    let _ = fs::remove_dir_all(&partial);
-    fs::create_dir(&partial).with_context(|| partial.display().to_string())?;
+    remove_partial(backup_dir).with_context(|| partial.display().to_string())?;
+    DirBuilder::new().mode(0o700).create(&partial).with_context(|| partial.display().to_string())?;
     let write_volume = |(volume, uri): (u16, &String)| {
         let mut pipeline = Pipeline::new(Connection::open_with_context(&uri.parse()?, &context)?);
         let label = ImageLabel {
@@ -180,7 +269,8 @@ fn write(
         };
         let path = partial.join(file_name(volume));
         let name = || path.display().to_string();
-        let mut writer = Writer::new(File::create_new(&path).with_context(name)?, label);
+        let mut writer = Writer::new(open_private(&path).with_context(name)?, label);
+        writer.origin = Some(origin.clone());
         // An incremental backup copies dirty extents. A full one copies extents not known to be zero.
         let is_wanted = |flags| if parent.is_some() { flags & 1 != 0 } else { flags & 2 == 0 };
         let bytes = copy(&mut pipeline, &mut writer, is_wanted).with_context(name)?;
@@ -190,7 +280,7 @@ fn write(
         Ok(bytes)
     };
     let bytes: Result<u64> = status.volumes.iter().map(|it| it.number).zip(&created.images).map(write_volume).sum();
-    let bytes = bytes.inspect_err(|_| drop(fs::remove_dir_all(&partial))).context("no backup was made")?;
+    let bytes = bytes.inspect_err(|_| drop(remove_partial(backup_dir))).context("no backup was made")?;
     File::open(&partial)?.sync_all()?;
     fs::rename(&partial, backup_dir.backup_dir(number))?;
     [".", ".."].iter().try_for_each(|dir| File::open(backup_dir.0.join(dir))?.sync_all())?;

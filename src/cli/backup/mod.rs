@@ -9,6 +9,8 @@
 //! checkpoint deleted. A restore writes nothing until it has read and verified every file that it needs.
 
 mod create;
+mod inventory;
+mod origin;
 mod pipeline;
 pub mod qcow2;
 mod restore;
@@ -158,12 +160,22 @@ impl BackupDirectory {
         self.0.join(format!("{number:06}"))
     }
 
+    /// The directory of the backup that is being written or deleted.
+    fn partial_dir(&self) -> PathBuf {
+        self.0.join("partial")
+    }
+
+    /// Returns the numbers of the volumes that have an image in backup `number`.
+    fn volumes(&self, number: u32) -> Result<Vec<u16>> {
+        numbers(&self.backup_dir(number), volume_number)
+    }
+
     /// Opens the backing chain of each volume in backup `number`, paired with the volume number.
     fn chains(&self, number: u32) -> Result<Vec<(u16, Chain)>> {
         // If the limit stays too low, opening a file reports the error.
         let _ = crate::io::descriptor_limit::raise();
         let dir = self.backup_dir(number);
-        let volumes = numbers(&dir, |name| name.strip_prefix("volume-")?.strip_suffix(".qcow2")?.parse().ok())?;
+        let volumes = self.volumes(number)?;
         ensure!(!volumes.is_empty(), "{} has no volume", dir.display());
         let chains =
             volumes.into_iter().map(|volume| Ok((volume, self.chain(number, volume)?))).collect::<Result<Vec<_>>>()?;
@@ -191,6 +203,11 @@ impl BackupDirectory {
 
 fn file_name(volume: u16) -> String {
     format!("volume-{volume}.qcow2")
+}
+
+/// The inverse of [`file_name`].
+fn volume_number(name: &str) -> Option<u16> {
+    name.strip_prefix("volume-")?.strip_suffix(".qcow2")?.parse().ok().filter(|volume| name == file_name(*volume))
 }
 
 /// Parses the names in a directory with `number`, and returns the results sorted. Skips names that do not parse.

@@ -6,13 +6,15 @@
 //! ```
 //!
 //! A header extension, which other readers skip, names the checkpoints and holds a CRC-32C over the size and over every
-//! cluster with its position. The reader supports only what the writer produces: 64 KiB clusters, no compression, no
-//! snapshots.
+//! cluster with its position. A second one says whose data it is. The reader supports only what the writer produces:
+//! 64 KiB clusters, no compression, no snapshots.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use bytes::{Buf, BufMut};
 use crc32c::{crc32c, crc32c_append};
+
+use super::origin::Origin;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -27,6 +29,7 @@ const CLUSTER_BITS: u32 = 16;
 const MAGIC: &[u8; 8] = b"QFI\xfb\0\0\0\x03";
 const HEADER_BYTES: u32 = 104;
 const OUR_EXTENSION: u32 = u32::from_be_bytes(*b"shmi");
+const ORIGIN_EXTENSION: u32 = u32::from_be_bytes(*b"shmo");
 const BACKING_FORMAT_EXTENSION: u32 = 0xe279_2aca;
 const BACKING_NAME_OFFSET: u64 = 512;
 /// Flags of a table entry. `COPIED`: the cluster's refcount is 1. `ZERO`: the cluster reads as zeroes.
@@ -78,6 +81,7 @@ fn update_checksum(sum: u32, number: u64, data: &[u8]) -> u32 {
 pub struct Writer<F> {
     file: F,
     label: ImageLabel,
+    pub(super) origin: Option<Origin>,
     l1: Vec<u64>,
     /// The index and entries of the L2 table that is being filled.
     l2: Option<(u64, Vec<u64>)>,
@@ -90,7 +94,8 @@ impl<F: Write + Seek> Writer<F> {
     /// Creates a writer for `file`, which must be empty.
     pub fn new(file: F, label: ImageLabel) -> Self {
         let clusters = 1 + label.tables().div_ceil(TABLE_CLUSTERS);
-        Self { file, label, l1: vec![0; label.tables() as usize], l2: None, clusters, sum: label.checksum() }
+        let l1 = vec![0; label.tables() as usize];
+        Self { file, label, origin: None, l1, l2: None, clusters, sum: label.checksum() }
     }
 
     /// Adds cluster `number` of the volume. Numbers must increase. The volume's last cluster may be short.
@@ -132,6 +137,12 @@ impl<F: Write + Seek> Writer<F> {
         header
             .extend([u16::BITS.ilog2(), HEADER_BYTES, OUR_EXTENSION, ours.len() as u32].map(u32::to_be_bytes).concat());
         header.extend(ours);
+        if let Some(origin) = self.origin.as_ref().map(Origin::encode) {
+            header.put_u32(ORIGIN_EXTENSION);
+            header.put_u32(origin.len() as u32);
+            header.extend(origin);
+            header.resize(header.len().next_multiple_of(8), 0);
+        }
         if let Some(backing) = backing {
             header.put_u32(BACKING_FORMAT_EXTENSION);
             header.put_slice(b"\0\0\0\x05qcow2");
@@ -181,6 +192,8 @@ pub struct Reader<F> {
     file: F,
     /// Identifies the contents of the image.
     pub label: ImageLabel,
+    /// `None` if the extension is absent or damaged. The data can be restored without it.
+    pub(super) origin: Option<Origin>,
     l1: Vec<u64>,
     sum: u64,
 }
@@ -208,7 +221,9 @@ impl<F: Read + Seek> Reader<F> {
         // The refcount table is the last thing in the file.
         read_at(&mut file, (&header[48..]).get_u64(), CLUSTER_BYTES)?;
         let l1 = read_table(&mut file, (&header[40..]).get_u64(), label.tables())?;
-        Ok(Self { file, label, l1, sum: ours.get_u64() })
+        let (sum, extension, length) = (ours.get_u64(), ours.get_u32(), ours.get_u32() as usize);
+        let origin = ours.get(..length).filter(|_| extension == ORIGIN_EXTENSION).and_then(Origin::decode);
+        Ok(Self { file, label, origin, l1, sum })
     }
 
     /// Returns the clusters present in L2 table `table`, each with its cluster number in the volume.

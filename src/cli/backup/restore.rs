@@ -29,7 +29,12 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
     let path = resource_directory(path, &options.resource);
     let (backup_dir, number) = match BackupDirectory(path.clone()).last_number()? {
         0 => (BackupDirectory(path.with_file_name("")), path.file_name().and_then(|name| name.to_str()?.parse().ok())),
-        last => (BackupDirectory(path.clone()), Some(last)),
+        last if options.dry_run => (BackupDirectory(path.clone()), Some(last)),
+        last => {
+            let backup_dir = BackupDirectory(path.clone());
+            super::inventory::check_latest_is_unambiguous(&backup_dir)?;
+            (backup_dir, Some(last))
+        }
     };
     let number = number.with_context(|| {
         format!(

@@ -1,42 +1,106 @@
-//! `backup --keep`: deletes old backups without breaking the chain of a newer one.
+//! `backup --keep`: deletes a resource's old backups.
+//!
+//! Invariant: a backup is deleted only if `keep` newer ones of the same resource do not depend on it, and this process
+//! has read those and their chains from the disk and found them intact.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
-use super::{BackupDirectory, file_name, numbers};
+use super::inventory::ListedBackup;
+use super::qcow2::Reader;
+use super::{BackupDirectory, file_name, numbers, volume_number};
 
-/// The number of backups in the chain that ends with backup `number`, including its full backup.
-pub(super) fn chain_length(backup_dir: &BackupDirectory, number: u32) -> Result<u32> {
-    Ok(backup_dir.chains(number)?.iter().map(|(_, chain)| chain.len() as u32).max().unwrap_or(1))
+/// Applies `--keep` to a directory, and remembers which backups it has verified.
+pub(super) struct Retention<'a> {
+    backup_dir: &'a BackupDirectory,
+    keep: u32,
+    verified: BTreeSet<u32>,
+    /// The backups that have failed the verification, each with the cause.
+    pub(super) damaged: BTreeMap<u32, anyhow::Error>,
 }
 
-/// Deletes the backups that none of the newest `keep` depends on, and returns how many they were.
-pub(super) fn delete_old_backups(backup_dir: &BackupDirectory, keep: u32) -> Result<usize> {
-    let all = numbers(&backup_dir.0, |name| name.parse().ok().filter(|number: &u32| name == format!("{number:06}")))?;
-    let Some(&oldest_kept) = all.iter().rev().take(keep as usize).next_back() else { return Ok(0) };
-    if all.first() == Some(&oldest_kept) {
-        return Ok(0);
+impl<'a> Retention<'a> {
+    pub(super) fn new(backup_dir: &'a BackupDirectory, keep: u32) -> Self {
+        Self { backup_dir, keep, verified: BTreeSet::new(), damaged: BTreeMap::new() }
     }
-    let first_needed = oldest_kept + 1 - chain_length(backup_dir, oldest_kept)?;
-    let obsolete = &all[..all.partition_point(|number| *number < first_needed)];
-    // The newest goes first, so that each backup that is left after a crash still has its chain.
-    for number in obsolete.iter().rev() {
-        delete(backup_dir, *number).with_context(|| backup_dir.backup_dir(*number).display().to_string())?;
+
+    /// Deletes those of `own` that the newest intact ones do not need, and returns how many they were.
+    pub(super) fn delete_old_backups(&mut self, own: &[ListedBackup]) -> Result<usize> {
+        let obsolete = self.find_obsolete(own);
+        // The newest goes first, so that each backup that is left after a crash still has its chain.
+        for backup in obsolete.iter().rev() {
+            let dir = self.backup_dir.backup_dir(backup.number);
+            delete(self.backup_dir, &dir).with_context(|| dir.display().to_string())?;
+        }
+        Ok(obsolete.len())
     }
-    Ok(obsolete.len())
+
+    /// Whether the chain of a backup is complete, and no damage has been found in it.
+    pub(super) fn is_restorable(&self, backup: &ListedBackup) -> bool {
+        backup.chain_start.is_some_and(|start| self.damaged.range(start..=backup.number).next().is_none())
+    }
+
+    /// Returns the backups to delete. Reads the others only while there is something to delete.
+    fn find_obsolete<'b>(&mut self, own: &'b [ListedBackup]) -> &'b [ListedBackup] {
+        loop {
+            let oldest_kept = own.iter().rev().filter(|it| self.is_restorable(it)).nth(self.keep as usize - 1);
+            let first_needed = oldest_kept.and_then(|it| it.chain_start).unwrap_or(0);
+            let (obsolete, kept) = own.split_at(own.partition_point(|it| it.number < first_needed));
+            let unread = kept.iter().find(|it| self.is_restorable(it) && !self.verified.contains(&it.number));
+            let Some(backup) = unread.filter(|_| !obsolete.is_empty()) else { return obsolete };
+            self.verified.insert(backup.number);
+            self.damaged.extend(verify(self.backup_dir, backup).err().map(|cause| (backup.number, cause)));
+        }
+    }
 }
 
-fn delete(backup_dir: &BackupDirectory, number: u32) -> Result<()> {
-    let dir = backup_dir.backup_dir(number);
-    let volumes = numbers(&dir, |name| {
-        let volume = name.strip_prefix("volume-").and_then(|rest| rest.strip_suffix(".qcow2")?.parse::<u16>().ok());
-        Some(volume.filter(|volume| name == file_name(*volume)))
-    })?;
-    ensure!(!dir.is_symlink() && !volumes.contains(&None), "it has files that are not part of a backup");
+/// Reads all images of one backup, and fails unless `restore` would accept them.
+fn verify(backup_dir: &BackupDirectory, backup: &ListedBackup) -> Result<()> {
+    let (dir, volumes) = (backup_dir.backup_dir(backup.number), backup_dir.volumes(backup.number)?);
+    let all = backup.label.volumes;
+    ensure!(volumes.len() as u64 == all, "{} has {} of {all} volumes", dir.display(), volumes.len());
+    for path in volumes.into_iter().map(|volume| dir.join(file_name(volume))) {
+        let name = || path.display().to_string();
+        let file = File::open(&path).with_context(name)?;
+        // The page cache would hide a bad sector. A file system that rejects the advice is read as it is.
+        let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+        let mut reader = Reader::new(file).with_context(name)?;
+        let is_same = reader.label.checkpoint == backup.label.checkpoint;
+        ensure!(is_same, "{} contains a volume of another backup", dir.display());
+        reader.verify().with_context(name)?;
+    }
+    Ok(())
+}
+
+fn delete(backup_dir: &BackupDirectory, dir: &Path) -> Result<()> {
+    images_in(dir)?;
     // The next backup removes this name if the deletion is interrupted.
-    let partial = backup_dir.0.join("partial");
-    fs::rename(&dir, &partial)?;
+    fs::rename(dir, backup_dir.partial_dir())?;
     File::open(&backup_dir.0)?.sync_all()?;
-    Ok(fs::remove_dir_all(&partial)?)
+    remove_partial(backup_dir)
 }
+
+/// Removes the backup that was being written or deleted, if there is one.
+pub(super) fn remove_partial(backup_dir: &BackupDirectory) -> Result<()> {
+    let partial = backup_dir.partial_dir();
+    if partial.try_exists()? {
+        images_in(&partial)?.iter().try_for_each(fs::remove_file)?;
+        fs::remove_dir(&partial)?;
+    }
+    Ok(())
+}
+
+/// The files of a directory that is about to be deleted. Fails unless all of them have the name of an image.
+fn images_in(dir: &Path) -> Result<Vec<PathBuf>> {
+    let images = numbers(dir, |name| volume_number(name).map(|_| dir.join(name)))?;
+    let has_only_images = !dir.is_symlink() && fs::read_dir(dir)?.count() == images.len();
+    ensure!(has_only_images, "it has files that are not part of a backup");
+    Ok(images)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,88 @@
+//! Lists the backups in a directory, and decides which of them belong to a resource.
+//!
+//! A directory is named after its resource, so it can also hold backups of a deleted volume or of another cluster.
+//! Backups form *series*: a new one joins the series of the newest backup that is proven to be of the same resource. A
+//! chain of an earlier release is a series of its own.
+//!
+//! Invariant: a name or a date is never proof. A backup without proof is treated as another resource's.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+
+use anyhow::{Result, bail};
+
+use super::origin::Origin;
+use super::qcow2::{ImageLabel, Reader};
+use super::{BackupDirectory, file_name, numbers};
+use crate::control::identity::DataIdentity;
+use crate::io::date::date;
+use crate::model::ids::CheckpointId;
+
+/// A backup whose header can be read.
+#[derive(Clone, Debug)]
+pub(super) struct ListedBackup {
+    pub(super) number: u32,
+    pub(super) label: ImageLabel,
+    /// For a backup of an earlier release, only the series is known.
+    pub(super) origin: Origin,
+    /// The number of the full backup that its chain begins with. `None` if a backup of the chain is missing.
+    pub(super) chain_start: Option<u32>,
+}
+
+/// The backups of one directory.
+pub(super) struct Inventory {
+    /// The numbers of all backups, in order, including those that cannot be read.
+    pub(super) numbers: Vec<u32>,
+    readable: Vec<ListedBackup>,
+}
+
+impl Inventory {
+    /// Reads one header of each backup.
+    pub(super) fn read(backup_dir: &BackupDirectory) -> Result<Self> {
+        let numbers = numbers(&backup_dir.0, |name| name.parse().ok().filter(|it: &u32| name == format!("{it:06}")))?;
+        let mut readable = Vec::<ListedBackup>::new();
+        for &number in &numbers {
+            let Some(Reader { label, origin, .. }) = open_any_image(backup_dir, number) else { continue };
+            let parent =
+                readable.last().filter(|it| it.number + 1 == number && label.parent == Some(it.label.checkpoint));
+            let series = parent.map_or(label.checkpoint, |parent| parent.origin.series);
+            let chain_start = if label.parent.is_none() { Some(number) } else { parent.and_then(|it| it.chain_start) };
+            let origin = origin.unwrap_or_else(|| Origin { series, ..Origin::default() });
+            readable.push(ListedBackup { number, label, origin, chain_start });
+        }
+        Ok(Self { numbers, readable })
+    }
+
+    /// The backups, oldest first, of the resource that has this identity and tracks the changes since `checkpoints`.
+    pub(super) fn owned_by(&self, identity: &DataIdentity, checkpoints: &[CheckpointId]) -> Vec<ListedBackup> {
+        let current = Origin::new(0, identity);
+        let (mut proven, mut contradicted) = (BTreeSet::new(), BTreeSet::new());
+        for ListedBackup { label, origin, .. } in &self.readable {
+            if origin.contradicts(&current) {
+                contradicted.insert(origin.series);
+            } else if origin.matches(identity) || checkpoints.contains(&CheckpointId(label.checkpoint)) {
+                proven.insert(origin.series);
+            }
+        }
+        let own = &proven - &contradicted;
+        self.readable.iter().filter(|backup| own.contains(&backup.origin.series)).cloned().collect()
+    }
+}
+
+/// Fails if "the latest backup" is ambiguous, because the directory has backups of two volumes or two clusters.
+pub(super) fn check_latest_is_unambiguous(backup_dir: &BackupDirectory) -> Result<()> {
+    let all = Inventory::read(backup_dir)?.readable;
+    let Some(latest) = all.last() else { return Ok(()) };
+    let Some(other) = all.iter().rfind(|it| it.origin.contradicts(&latest.origin)) else { return Ok(()) };
+    let [(one, one_date), (other, other_date)] = [other, latest].map(|it| {
+        (backup_dir.backup_dir(it.number).display().to_string(), date(CheckpointId(it.label.checkpoint).made()))
+    });
+    bail!(
+        "{one} of {one_date} and {other} of {other_date} are the latest backups of two different volumes with the same name; give the path of the one to restore"
+    )
+}
+
+fn open_any_image(backup_dir: &BackupDirectory, number: u32) -> Option<Reader<File>> {
+    let open = |volume| File::open(backup_dir.backup_dir(number).join(file_name(volume))).and_then(Reader::new).ok();
+    backup_dir.volumes(number).ok()?.into_iter().find_map(open)
+}

@@ -1,0 +1,120 @@
+//! Tests which backups retention deletes from a directory with foreign, unlabelled and damaged ones.
+
+use std::os::unix::fs::FileExt;
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::cli::backup::inventory::{Inventory, check_latest_is_unambiguous};
+use crate::cli::backup::origin::Origin;
+use crate::cli::backup::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
+use crate::control::identity::DataIdentity;
+use crate::model::ids::CheckpointId;
+
+/// Backups of two volumes each. The checkpoint of a backup equals its number.
+struct Backups {
+    dir: BackupDirectory,
+    _temporary: TempDir,
+}
+
+impl Backups {
+    /// Writes chains, each given by its length and its origin.
+    fn new(chains: &[(u32, Option<Origin>)]) -> Self {
+        let temporary = TempDir::new().unwrap();
+        let dir = BackupDirectory(temporary.path().into());
+        let all = chains.iter().flat_map(|(length, origin)| (0..*length).map(move |place| (place, origin)));
+        for (number, (place, origin)) in (1_u32..).zip(all) {
+            fs::create_dir(dir.backup_dir(number)).unwrap();
+            let checkpoint = u64::from(number);
+            let parent = (place > 0).then_some(checkpoint - 1);
+            for volume in [0, 1] {
+                let file = File::create_new(dir.backup_dir(number).join(file_name(volume))).unwrap();
+                let mut writer = Writer::new(file, ImageLabel { bytes: 512, checkpoint, parent, volumes: 2 });
+                writer.origin.clone_from(origin);
+                writer.put(0, &[7; 512]).unwrap();
+                writer.finish(parent.map(|_| "parent")).unwrap();
+            }
+        }
+        Self { dir, _temporary: temporary }
+    }
+
+    /// Runs the retention, and returns the numbers that are left.
+    fn keep(&self, keep: u32, identity: &DataIdentity, checkpoints: &[CheckpointId]) -> Vec<u32> {
+        let own = Inventory::read(&self.dir).unwrap().owned_by(identity, checkpoints);
+        Retention::new(&self.dir, keep).delete_old_backups(&own).unwrap();
+        Inventory::read(&self.dir).unwrap().numbers
+    }
+}
+
+fn identity(cluster: &str, volume_id: Option<u64>, generations: &[u64]) -> DataIdentity {
+    DataIdentity { cluster: Some(cluster.into()), volume_id, generations: generations.to_vec() }
+}
+
+#[test]
+fn older_series_is_deleted_only_with_proof_that_it_is_of_the_same_resource() {
+    let long_name = "x".repeat(999);
+    for (earlier, current, is_deleted) in [
+        (identity("lab", Some(1), &[10]), identity("lab", Some(1), &[20]), true),
+        (identity(&long_name, Some(1), &[]), identity(&long_name, Some(1), &[]), true),
+        (identity("lab", Some(1), &[10]), identity("lab", Some(2), &[10]), false),
+        (identity("lab", None, &[10]), identity("other", None, &[10]), false),
+        (identity("lab", None, &[10]), identity("lab", None, &[20]), false),
+        (identity("", None, &[]), identity("", None, &[]), false),
+        (identity("", None, &[10]), identity("lab", Some(1), &[20, 10]), true),
+    ] {
+        let backups = Backups::new(&[(2, Some(Origin::new(1, &earlier))), (1, Some(Origin::new(3, &current)))]);
+        let expected = if is_deleted { vec![3] } else { vec![1, 2, 3] };
+        assert_eq!(backups.keep(1, &current, &[CheckpointId(3)]), expected, "{earlier:?} {current:?}");
+    }
+}
+
+#[test]
+fn unlabelled_chain_is_deleted_only_if_a_later_backup_has_joined_its_series() {
+    let own = identity("lab", Some(1), &[]);
+    let released = Backups::new(&[(2, None), (2, None)]);
+    let continued = Inventory::read(&released.dir).unwrap().owned_by(&own, &[CheckpointId(4)]).pop().unwrap();
+    let backups = Backups::new(&[(2, None), (2, None), (1, Some(Origin::new(continued.origin.series, &own)))]);
+    assert_eq!(backups.keep(1, &own, &[]), [1, 2, 5]);
+}
+
+#[test]
+fn backups_of_another_volume_do_not_count_and_make_the_latest_ambiguous() {
+    let [own, other] = [1, 2].map(|id| identity("lab", Some(id), &[]));
+    let (own_chain, other_chain) = ((1, Some(Origin::new(1, &own))), (2, Some(Origin::new(3, &other))));
+    let backups = Backups::new(&[own_chain.clone(), own_chain.clone(), other_chain, own_chain]);
+    assert_eq!(backups.keep(2, &own, &[]), [2, 3, 4, 5]);
+    let error = check_latest_is_unambiguous(&backups.dir).unwrap_err().to_string();
+    assert!(error.contains("/000004 of") && error.contains("/000005 of"), "{error}");
+}
+
+#[test]
+fn damaged_backup_and_those_based_on_it_do_not_count_as_kept() {
+    fn overwrite(path: &Path, at: u64) {
+        File::options().write(true).open(path).unwrap().write_all_at(&[0], at).unwrap();
+    }
+    let damages: [fn(&Path); 4] = [
+        |path| overwrite(path, 0),
+        |path| overwrite(path, 2 * CLUSTER_BYTES),
+        |path| fs::remove_file(path).unwrap(),
+        |path| _ = fs::copy(path.with_file_name("../000001/volume-1.qcow2"), path).unwrap(),
+    ];
+    let own = identity("lab", Some(1), &[]);
+    for damage in damages {
+        let backups = Backups::new(&vec![(2, Some(Origin::new(1, &own))); 3]);
+        damage(&backups.dir.backup_dir(5).join(file_name(1)));
+        assert_eq!(backups.keep(1, &own, &[]), [3, 4, 5, 6]);
+    }
+}
+
+#[test]
+fn partial_directory_is_removed_only_if_it_has_nothing_but_images() {
+    let backups = Backups::new(&[(1, None)]);
+    let partial = backups.dir.partial_dir();
+    fs::rename(backups.dir.backup_dir(1), &partial).unwrap();
+    fs::write(partial.join("notes"), "mine").unwrap();
+    assert!(remove_partial(&backups.dir).is_err());
+    assert_eq!(fs::read_dir(&partial).unwrap().count(), 3);
+    fs::remove_file(partial.join("notes")).unwrap();
+    remove_partial(&backups.dir).unwrap();
+    assert!(!partial.exists());
+}
