@@ -3,6 +3,8 @@
 //! A node first claims a run in the cluster log, and starts it when it sees its own claim there. So a claim whose
 //! outcome was unknown is still either run or void. `cluster::catalog` decides what is due, and where.
 
+mod snapshot_job;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -12,11 +14,12 @@ use std::time::Duration;
 use nix::unistd::{AccessFlags, access};
 use tokio::task::JoinSet;
 
+pub(super) use self::snapshot_job::yield_to_rollback;
 use super::differences::{self, Subcommand};
 use super::error::RequestError;
 use super::node::Node;
 use super::server::ReplySink;
-use super::{cluster, member_calls, snapshots};
+use super::{cluster, member_calls};
 use crate::cluster::catalog::{self, CatalogError, JobKind, Schedule, ScheduleCommand, job_name};
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
@@ -40,17 +43,10 @@ pub(super) async fn perform(node: &Arc<Node>, command: ScheduleCommand, out: &Re
     let manager = cluster::manager(node).await?;
     let text = match command {
         ScheduleCommand::Create { volume, job, every_seconds, keep, directory } => {
-            let schedule = catalog::new_schedule(job, every_seconds, keep, directory)?;
-            if let Some(directory) = &schedule.directory {
-                check_directory_on_copies(&manager, &volume, directory).await?;
-            }
-            match manager.update_catalog(|edit| catalog::set_schedule(edit, &volume, job, &schedule)).await? {
-                true => format!("changed the {} schedule of {volume}", job_name(job)),
-                false => {
-                    let first = date::date(clock::time_of_day().as_secs() + every_seconds);
-                    format!("created the {} schedule of {volume}; its first run is at {first}", job_name(job))
-                }
-            }
+            save(&manager, &volume, job, Some(every_seconds), keep, directory).await?
+        }
+        ScheduleCommand::Change { volume, job, keep, directory } => {
+            save(&manager, &volume, job, None, keep, directory).await?
         }
         ScheduleCommand::Delete { volume, job } => {
             manager.update_catalog(|edit| catalog::delete_schedule(edit, &volume, job)).await?;
@@ -60,6 +56,33 @@ pub(super) async fn perform(node: &Arc<Node>, command: ScheduleCommand, out: &Re
     };
     out.send(Response::Text(text)).await;
     Ok(())
+}
+
+/// Creates a schedule or changes the given settings, and returns the line to print.
+async fn save(
+    manager: &Manager,
+    volume: &str,
+    job: JobKind,
+    every_seconds: Option<u64>,
+    keep: Option<u32>,
+    directory: Option<String>,
+) -> Result<String, CatalogError> {
+    let changed = |state: &ClusterState| {
+        catalog::changed_schedule(state.catalog().volume(volume)?, job, every_seconds, keep, directory.clone())
+    };
+    let interval = changed(&manager.consensus().latest())?.every_seconds;
+    if let Some(directory) = &directory {
+        check_directory_on_copies(manager, volume, directory).await?;
+    }
+    let existed = manager.update_catalog(|edit| {
+        let schedule = changed(edit.state)?;
+        catalog::set_schedule(edit, volume, job, &schedule)
+    });
+    if existed.await? {
+        return Ok(format!("changed the {} schedule of {volume}", job_name(job)));
+    }
+    let first = date::date(clock::time_of_day().as_secs() + interval);
+    Ok(format!("created the {} schedule of {volume}; its first run is at {first}", job_name(job)))
 }
 
 /// Checks a backup directory on each online node with a copy, because any of them may run the backup.
@@ -160,7 +183,10 @@ async fn claim_next_job(manager: &Manager, state: &ClusterState) -> Option<Durat
 async fn run_and_record(node: Weak<Node>, manager: Weak<Manager>, volume: String, job: JobKind, schedule: Schedule) {
     let Some(node) = node.upgrade() else { return };
     let result = match job {
-        JobKind::Snapshot => take_snapshot(&node, &volume, &schedule).await,
+        JobKind::Snapshot => {
+            let start = schedule.last_start.unwrap_or_default();
+            snapshot_job::run(&node, &volume, start).await.map_err(|error| error.to_string())
+        }
         JobKind::Backup => take_backup(&node, &volume, &schedule).await,
         JobKind::Verify => verify(&node, &volume).await,
         _ => Err("this daemon does not know that job; upgrade it".to_owned()),
@@ -180,32 +206,6 @@ async fn run_and_record(node: Weak<Node>, manager: Weak<Manager>, volume: String
         drop(manager);
         tokio::time::sleep(RETRY_DELAY).await;
     }
-}
-
-/// The name of the snapshot of a run that started at `start`: `auto-YYYYMMDD-HHMMSS`, in UTC.
-fn snapshot_name(start: Timestamp) -> String {
-    let digits: String = date::date(start.0).chars().filter(char::is_ascii_digit).collect();
-    format!("auto-{}-{}", &digits[..8], &digits[8..])
-}
-
-async fn take_snapshot(node: &Arc<Node>, volume: &str, schedule: &Schedule) -> Result<String, String> {
-    let name = snapshot_name(schedule.last_start.unwrap_or_default());
-    let created = snapshots::create(node, volume, &name, true, &ReplySink::discarding()).await;
-    // This also runs after a failure, because a lowered `--keep` may be what makes room.
-    let deleted = delete_expired_snapshots(node, volume).await;
-    created.and(deleted).map(|()| name).map_err(|error| error.to_string())
-}
-
-async fn delete_expired_snapshots(node: &Arc<Node>, volume: &str) -> Result<(), RequestError> {
-    let state = cluster::manager(node).await?.consensus().latest();
-    let Some(record) = state.catalog().volumes.get(volume) else { return Ok(()) };
-    // The schedule may have been changed or deleted during the run.
-    let Some(keep) = record.schedules.get(&JobKind::Snapshot).and_then(|it| it.keep) else { return Ok(()) };
-    let mut result = Ok(());
-    for name in catalog::expired_snapshots(record, keep) {
-        result = result.and(snapshots::delete(node, volume, &name).await);
-    }
-    result
 }
 
 async fn verify(node: &Node, volume: &str) -> Result<String, String> {
@@ -239,15 +239,5 @@ async fn take_backup(node: &Node, volume: &str, schedule: &Schedule) -> Result<S
         Exit::Code(_) => Err(text(&output.errors)),
         Exit::Signal(signal) => Err(format!("the backup was killed by signal {signal}")),
         Exit::Deadline => Err("the backup did not finish within 7 days".to_owned()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn scheduled_snapshot_is_named_after_its_start_in_utc() {
-        assert_eq!(snapshot_name(Timestamp(951_782_407)), "auto-20000229-000007");
     }
 }

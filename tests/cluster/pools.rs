@@ -13,10 +13,10 @@ use tempfile::TempDir;
 const MIB: u64 = 1 << 20;
 
 /// A file system on a loop device. The daemons see it only if it is mounted before they start.
-struct FileSystem(TempDir);
+pub(crate) struct FileSystem(TempDir);
 
 impl FileSystem {
-    fn mount(mkfs: &str, bytes: u64) -> Self {
+    pub(crate) fn mount(mkfs: &str, bytes: u64) -> Self {
         assert_root();
         let mounted = Self(TempDir::with_prefix("shimai-cluster-").unwrap());
         let image = mounted.0.path().join("image");
@@ -27,7 +27,7 @@ impl FileSystem {
         mounted
     }
 
-    fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         self.0.path().join("mounted")
     }
 }

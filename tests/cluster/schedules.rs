@@ -1,9 +1,11 @@
 //! Scheduled snapshots, backups and verify runs.
 
+use crate::crash_rig::faults::{enable_fake_clock, set_clock};
 use crate::doc_cluster::{commands, section};
 use crate::harness::disks::write_at;
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
+use crate::pools::FileSystem;
 use crate::volume_lab::{NAMES, VolumeLab, items};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -48,10 +50,12 @@ fn snapshot_schedule_keeps_the_newest_and_spares_manual_snapshots() {
         seen.iter().take(2).all(|oldest| !names.contains(oldest))
     });
     // A longer interval ends the series without interrupting a run.
-    lab.ok(2, "schedule create data snapshot --every 1d --keep 2");
+    lab.ok(2, "schedule create data snapshot --every 1d");
+    lab.wait_for_output(0, "schedule list --json", "86400");
     wait_for_volume(&lab, "the last run has ended", |volume| schedule(volume, "snapshot")["running-on"].is_null());
     let volume = lab.volume("data").unwrap();
     assert_eq!(names(&volume).len(), 3, "{volume}");
+    assert_eq!(schedule(&volume, "snapshot")["keep"], 2);
     assert!(schedule(&volume, "snapshot")["last-success"].is_u64(), "{volume}");
     names(&volume).iter().for_each(|name| assert_eq!(lab.first_byte(1 - primary, &format!("data@{name}")), 7));
 }
@@ -110,7 +114,8 @@ fn documented_schedule_commands_succeed_and_mistakes_are_refused() {
     }
     for (line, cause) in [
         ("schedule create date verify --every 1h", "did you mean data"),
-        ("schedule create data backup --every 1h", "--to"),
+        ("schedule create data backup --to relative", "--to"),
+        ("schedule create data verify", "--every"),
         ("schedule create data snapshot --every 1h --keep 64", "--keep"),
         ("schedule delete data verify", "data has no verify schedule"),
     ] {
@@ -119,4 +124,72 @@ fn documented_schedule_commands_succeed_and_mistakes_are_refused() {
     }
     let schedules = lab.volume("data").unwrap()["schedules"].clone();
     assert_eq!(items(&schedules).map(|it| it["job"].clone()).collect::<Vec<_>>(), ["snapshot", "backup"]);
+}
+
+#[test]
+fn snapshot_schedule_in_a_small_pool_continues_and_leaves_room_for_a_rollback() {
+    // The nodes must not share the file system, so only alpha's copy moves there.
+    let file_system = FileSystem::mount("mkfs.ext4", 48 << 20);
+    let lab = VolumeLab::new();
+    lab.ok(0, &format!("pool create files --dir {} --nodes alpha", file_system.path().display()));
+    lab.ok(0, "volume create data --size 8M --nodes bravo,alpha");
+    lab.wait_until_idle();
+    lab.ok(0, "volume replace-disk data alpha --pool files");
+    lab.wait_until_idle();
+    lab.open(lab.primary("data"), "data").write(0, &vec![7; 8 << 20]).unwrap();
+    lab.ok(0, "snapshot create data mine");
+    lab.fill("data", 9);
+    lab.ok(0, "schedule create data snapshot --every 1s");
+    let mut errors = BTreeSet::new();
+    wait_for_volume(&lab, "three runs have replaced an older snapshot", |volume| {
+        let error = schedule(volume, "snapshot")["last-error"].as_str();
+        errors.extend(error.filter(|it| it.contains("early, because a rollback needs")).map(str::to_owned));
+        errors.len() >= 3
+    });
+    lab.ok(0, "schedule create data snapshot --every 1d");
+    lab.ok(0, "snapshot rollback data mine --yes");
+    assert_eq!(lab.size_and_fill("data").1, 7);
+    assert!(lab.ok(0, "snapshot list data").contains("auto-"));
+}
+
+#[test]
+fn backups_of_a_deleted_volume_survive_the_retention_of_a_new_one_with_its_name() {
+    let (lab, primary) = lab_with_volume();
+    let directory = lab.scratch().display();
+    let backup = format!("backup --keep 1 data {directory}");
+    lab.ok(primary, &backup);
+    lab.ok(0, "volume delete data --yes");
+    lab.ok(0, "volume create data --size 2M --copies 3");
+    lab.wait_until_idle();
+    for side in 0..3 {
+        let output = lab.ok(side, &backup);
+        assert!(output.trim_end().ends_with("may be of another volume: 000001"), "{output}");
+        assert_eq!(output.contains("old backups deleted: 1"), side > 0, "{output}");
+    }
+    let (primary, restore) = (lab.primary("data"), format!("restore --yes data {directory}/data"));
+    assert!(lab.refused(primary, &restore).contains("two different volumes"));
+    lab.wait_for_output(primary, &format!("{restore}/000001"), "data was restored");
+    assert_eq!(lab.size_and_fill("data").1, 7);
+}
+
+#[test]
+fn snapshots_taken_while_the_clock_was_ahead_expire_first() {
+    let mut lab = VolumeLab::new();
+    for side in 0..2 {
+        lab.kill(side);
+        enable_fake_clock(&mut lab.nodes[side]);
+        set_clock(lab.node(side), 720);
+        lab.start(side, None);
+        lab.wait_for_members();
+    }
+    lab.wait_for_output(0, "volume create data --size 2M --nodes alpha,bravo", "created the volume");
+    lab.ok(0, "schedule create data snapshot --every 1s --keep 2");
+    let tomorrow = shimai::io::clock::time_of_day().as_secs() + 24 * 3600;
+    let are_ahead = |volume: &Value| -> Vec<bool> {
+        let ready = items(&volume["snapshots"]).filter(|it| it["is-ready"] == true);
+        ready.map(|it| it["at"].as_u64().unwrap() > tomorrow).collect()
+    };
+    wait_for_volume(&lab, "two snapshots are dated in the future", |volume| are_ahead(volume) == [true; 2]);
+    (0..2).for_each(|side| set_clock(lab.node(side), 0));
+    wait_for_volume(&lab, "newer ones have replaced both", |volume| are_ahead(volume) == [false; 2]);
 }

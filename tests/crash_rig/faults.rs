@@ -79,7 +79,7 @@ pub(crate) fn shift_clock(node: &Node, rng: &mut Rng) {
     set_clock(node, rng.below(49) as i64 - 24);
 }
 
-fn set_clock(node: &Node, hours: i64) {
+pub(crate) fn set_clock(node: &Node, hours: i64) {
     shimai::io::files::replace(&clock_file(node), format!("{hours:+}h\n").as_bytes())
         .expect("the directory is writable");
 }

@@ -287,7 +287,7 @@ pub enum Job {
 /// The subcommands of `schedule`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ScheduleArguments {
-    /// Run a job at an interval, or change its schedule
+    /// Run a job at an interval, or change the given settings of its schedule
     Create {
         /// Name of the volume
         volume: String,
@@ -295,7 +295,7 @@ pub enum ScheduleArguments {
         job: Job,
         /// The interval with its unit, such as 15m, 1h or 7d
         #[arg(long, value_name = "INTERVAL", value_parser = parse_interval)]
-        every: u64,
+        every: Option<u64>,
         /// How many snapshots or backups to keep
         #[arg(long, value_name = "N")]
         keep: Option<u32>,

@@ -97,7 +97,10 @@ fn change(command: StorageArguments) -> Option<StorageCommand> {
         StorageArguments::Pool(PoolArguments::Delete { name }) => StorageCommand::Pool(PoolCommand::Delete { name }),
         StorageArguments::Schedule(ScheduleArguments::Create { volume, job, every, keep, to }) => {
             let job = job_kind(job);
-            StorageCommand::Schedule(ScheduleCommand::Create { volume, job, every_seconds: every, keep, directory: to })
+            StorageCommand::Schedule(match every {
+                Some(every_seconds) => ScheduleCommand::Create { volume, job, every_seconds, keep, directory: to },
+                None => ScheduleCommand::Change { volume, job, keep, directory: to },
+            })
         }
         StorageArguments::Schedule(ScheduleArguments::Delete { volume, job }) => {
             StorageCommand::Schedule(ScheduleCommand::Delete { volume, job: job_kind(job) })

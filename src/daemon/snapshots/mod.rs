@@ -34,7 +34,7 @@ use crate::engine::ReplyCallback;
 use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 
-pub(super) use self::commands::{create, delete, perform};
+pub(super) use self::commands::{create, perform};
 pub(super) use self::resync::{perform_resync_handler, resync_problem};
 pub(super) use crate::manager::agents::thaw_leftovers;
 

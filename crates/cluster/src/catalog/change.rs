@@ -74,6 +74,7 @@ pub fn plan_rollback(
     offers: &NodeOffers,
 ) -> Result<(u64, String), CatalogError> {
     let source = finished_snapshot(&edit.catalog, name, snapshot)?.clone();
+    super::cancel_scheduled_snapshot(edit, name);
     let volume = idle_volume(edit, name)?;
     check_formatted(name, &volume)?;
     check_managed(edit, name, &volume)?;

@@ -267,4 +267,15 @@ pub enum ScheduleCommand {
         /// The job to stop running.
         job: JobKind,
     },
+    /// `schedule create` without an interval, which changes other settings of an existing schedule.
+    Change {
+        /// The volume's name.
+        volume: String,
+        /// The job whose schedule changes.
+        job: JobKind,
+        /// How many snapshots or backups to keep.
+        keep: Option<u32>,
+        /// The directory for backups.
+        directory: Option<String>,
+    },
 }

@@ -271,8 +271,7 @@ pub(super) fn check_room(
     let operations = catalog.volumes.values().filter_map(|volume| volume.operation.as_ref());
     let promised: u64 = operations.filter(|it| it.nodes.get(node).is_some_and(is_unbuilt)).map(|it| it.size).sum();
     let (free, percent) = (offer.usage.free.saturating_sub(promised), offer.usage.used_percent);
-    // The metadata takes one bit per 4 KiB for each of four peers, and the disk is rounded up.
-    let needed = bytes + bytes / 8192 + (1 << 20);
+    let needed = room_for_disk(bytes);
     let message = match offer.usage.is_thin {
         true if percent >= THIN_PERCENT_MAX => format!("the thin pool {pool} on {node} is {percent}% full"),
         false if free < needed => {
@@ -281,6 +280,12 @@ pub(super) fn check_room(
         _ => return Ok(free),
     };
     Err(CatalogError::new(message).next("pool list"))
+}
+
+/// The free space that a disk for `bytes` of data needs.
+pub(super) fn room_for_disk(bytes: u64) -> u64 {
+    // The metadata takes one bit per 4 KiB for each of four peers, and the disk is rounded up.
+    bytes + bytes / 8192 + (1 << 20)
 }
 
 fn new_mount(request: &NewVolume, size: u64, source: Option<&Volume>) -> Result<Option<Mount>, CatalogError> {

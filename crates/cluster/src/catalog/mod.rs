@@ -32,6 +32,7 @@ mod resync_snapshots;
 mod schedules;
 mod size;
 mod snapshot_parts;
+mod snapshot_retention;
 mod snapshots;
 mod steps;
 #[cfg(test)]
@@ -63,14 +64,15 @@ pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
 pub use resources::{address_service, check_volumes_are_kept, mount_service, volume_service};
 pub use resync_snapshots::{begin_resync_snapshot, due_resync_snapshot, finish_resync, has_resync_to_finish};
 pub use schedules::{
-    claim_job, claimed_by, delete_schedule, expired_snapshots, finish_job, job_name, job_runner, new_schedule,
-    next_job, set_schedule,
+    changed_schedule, claim_job, claimed_by, delete_schedule, finish_job, job_name, job_runner, new_schedule, next_job,
+    set_schedule,
 };
 pub use size::{format_size, parse_size};
 pub use snapshot_parts::{
     PartChange, PartPresence, change_parts, due_part_changes, nodes_moving_snapshots, record_transfer,
     snapshots_only_on,
 };
+pub use snapshot_retention::{PoolChange, SnapshotRetention, cancel_scheduled_snapshot, expired_snapshots};
 pub use snapshots::{
     Capture, advance_snapshots, begin_snapshot, delete_snapshot, has_stalled_snapshots, record_capture, record_part,
     request_snapshot,

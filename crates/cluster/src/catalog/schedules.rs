@@ -64,6 +64,24 @@ pub fn new_schedule(
     }
 }
 
+/// Like [`new_schedule`], but a setting that is not given keeps the value that the volume's schedule has.
+///
+/// # Errors
+/// An argument is out of range, missing, or does not apply to the job.
+pub fn changed_schedule(
+    volume: &Volume,
+    job: JobKind,
+    every_seconds: Option<u64>,
+    keep: Option<u32>,
+    directory: Option<String>,
+) -> Result<Schedule, CatalogError> {
+    let old = volume.schedules.get(&job);
+    let Some(every_seconds) = every_seconds.or(old.map(|old| old.every_seconds)) else {
+        return Err(CatalogError::usage("a new schedule needs --every INTERVAL"));
+    };
+    new_schedule(job, every_seconds, keep.or_else(|| old?.keep), directory.or_else(|| old?.directory.clone()))
+}
+
 /// Adds a schedule to a volume. If the job has one, only its settings are replaced, and the result is true.
 ///
 /// # Errors
@@ -181,22 +199,12 @@ pub fn finish_job(edit: &mut Edit<'_>, volume: &str, job: JobKind, node: &str, r
     }
 }
 
-/// The names of a volume's scheduled snapshots beyond the newest `keep`, oldest first.
-#[must_use]
-pub fn expired_snapshots(volume: &Volume, keep: u32) -> Vec<String> {
-    let scheduled = volume.snapshots.iter().filter(|(_, it)| it.is_scheduled && it.state == SnapshotState::Taken);
-    let mut scheduled: Vec<(Timestamp, &String)> = scheduled.map(|(name, it)| (it.at, name)).collect();
-    scheduled.sort_unstable();
-    scheduled.truncate(scheduled.len().saturating_sub(keep as usize));
-    scheduled.into_iter().map(|(_, name)| name.clone()).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::catalog::{GrantChange, Operation, Snapshot};
+    use crate::catalog::{GrantChange, Operation};
     use crate::grants::{GrantEntry, Grantee};
     use crate::state::{Entry, LeaderId, Member, MemberKind};
 
@@ -298,15 +306,24 @@ mod tests {
     }
 
     #[test]
-    fn only_the_oldest_scheduled_snapshots_expire() {
-        let snapshot = |(name, at, is_scheduled): (&str, u64, bool)| {
-            let (at, state) = (Timestamp(at), SnapshotState::Taken);
-            (name.to_owned(), Snapshot { at, state, is_scheduled, ..Snapshot::default() })
-        };
-        let snapshots = [("auto-mine", 1, false), ("z", 2, true), ("y", 3, true), ("x", 4, true)].map(snapshot).into();
-        let volume = Volume { snapshots, ..Volume::default() };
-        assert_eq!(expired_snapshots(&volume, 1), ["z", "y"]);
-        assert_eq!(expired_snapshots(&volume, 5), [""; 0]);
+    fn schedule_created_while_the_clock_was_ahead_runs_after_the_correction() {
+        let mut state = cluster(&[JobKind::Snapshot]);
+        assert_eq!(next(&state, "b", 50), Some((50, JobKind::Snapshot)));
+        claim_on_all(&mut state, 50);
+        change(&mut state, 51, |edit| finish_job(edit, "data", JobKind::Snapshot, "b", &Ok(String::new())));
+        assert_eq!(next(&state, "b", 51), Some((100, JobKind::Snapshot)));
+    }
+
+    #[test]
+    fn changing_one_setting_keeps_the_others() {
+        let backup = |every, keep, to: &str| new_schedule(JobKind::Backup, every, Some(keep), Some(to.into()));
+        let volume =
+            Volume { schedules: [(JobKind::Backup, backup(60, 7, "/a").unwrap())].into(), ..Volume::default() };
+        let changed = |every, keep, to| changed_schedule(&volume, JobKind::Backup, every, keep, to);
+        assert_eq!(changed(Some(5), None, None), backup(5, 7, "/a"));
+        assert_eq!(changed(None, Some(9), None), backup(60, 9, "/a"));
+        assert_eq!(changed(None, None, Some("/b".into())), backup(60, 7, "/b"));
+        assert!(changed_schedule(&volume, JobKind::Snapshot, None, Some(9), None).unwrap_err().is_usage);
     }
 
     #[test]

@@ -390,6 +390,9 @@ pub struct Snapshot {
     pub missing: BTreeMap<String, Disk>,
     /// Whether a schedule took the snapshot, and may therefore delete it.
     pub is_scheduled: bool,
+    /// The order in which scheduled snapshots were taken, whatever the clock showed. 0 below catalog level 3.
+    #[serde(skip_serializing_if = "is_default")]
+    pub sequence: u64,
     /// Whether a mounted file system was frozen for the snapshot.
     pub was_frozen: bool,
     /// How long writes were paused, in microseconds.

@@ -1,0 +1,188 @@
+//! Decides which scheduled snapshots are deleted: those beyond `--keep`, and those that take the room of a rollback.
+//!
+//! Invariants: a snapshot that an operator took is never deleted here. A run stops deleting once it has freed what its
+//! own snapshot took, so a pool that other data fills for a while does not cost the volume its history.
+
+use super::create::{is_finished, room_for_disk};
+use super::{
+    Catalog, CatalogError, Edit, JobKind, PoolUsage, SNAPSHOTS_MAX, Snapshot, Volume, delete_snapshot, format_size,
+};
+
+/// From this usage of a thin pool, at which the health has a warning, the number of scheduled snapshots stops growing.
+const THIN_PERCENT_HIGH: u8 = 80;
+/// From this usage, the number falls by one with each run. Rollbacks are refused at 95 %.
+const THIN_PERCENT_CRITICAL: u8 = 90;
+
+/// The sequence number for a new scheduled snapshot of a volume.
+pub(super) fn next_sequence(volume: &Volume) -> u64 {
+    volume.snapshots.values().map(|snapshot| snapshot.sequence).max().unwrap_or(0) + 1
+}
+
+/// A volume's readable scheduled snapshots, oldest first. Only the time orders those without a sequence number, so the
+/// caller names the one that it has just taken.
+fn in_order<'a>(volume: &'a Volume, newest: Option<&str>) -> Vec<(&'a String, &'a Snapshot)> {
+    let mut all: Vec<_> =
+        volume.snapshots.iter().filter(|(_, it)| it.is_scheduled && is_finished(it) && !it.is_lost()).collect();
+    all.sort_by_key(|(name, it)| (Some(name.as_str()) == newest, it.sequence, it.at));
+    all
+}
+
+fn beyond(volume: &Volume, keep: usize, newest: Option<&str>) -> Vec<String> {
+    let all = in_order(volume, newest);
+    all[..all.len().saturating_sub(keep)].iter().map(|(name, _)| (*name).clone()).collect()
+}
+
+/// The names of a volume's scheduled snapshots beyond the newest `keep`, oldest first.
+#[must_use]
+pub fn expired_snapshots(volume: &Volume, keep: u32) -> Vec<String> {
+    beyond(volume, keep as usize, None)
+}
+
+/// Cancels the scheduled snapshot that is being taken of a volume, which would make a rollback wait for a whole copy.
+/// Returns whether there was one.
+pub fn cancel_scheduled_snapshot(edit: &mut Edit<'_>, volume: &str) -> bool {
+    let Some(record) = edit.catalog.volumes.get_mut(volume) else { return false };
+    let unfinished = record.snapshots.iter().find(|(_, it)| it.is_scheduled && !is_finished(it));
+    let Some(name) = unfinished.map(|(name, _)| name.clone()) else { return false };
+    // If the copy has taken longer than the interval, the next run would otherwise be due at once.
+    if let Some(schedule) = record.schedules.get_mut(&JobKind::Snapshot) {
+        schedule.last_start = Some(edit.now);
+    }
+    delete_snapshot(edit, volume, &name).is_ok()
+}
+
+/// The usage of a pool on one node, before a scheduled snapshot was taken and at present.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct PoolChange {
+    /// The node that has measured the pool.
+    pub node: String,
+    /// The pool's name.
+    pub pool: String,
+    /// The usage before the run.
+    pub before: PoolUsage,
+    /// The present usage.
+    pub after: PoolUsage,
+}
+
+/// The deletions that follow one run of a snapshot schedule.
+#[derive(Clone, Debug)]
+pub struct SnapshotRetention {
+    volume: String,
+    volume_id: u64,
+    count_before: usize,
+    /// The name of the snapshot that the run takes.
+    newest: String,
+}
+
+impl SnapshotRetention {
+    /// Begins a run that will take the snapshot `newest` of a volume.
+    #[must_use]
+    pub fn new(volume: &str, record: &Volume, newest: &str) -> Self {
+        let count_before = in_order(record, None).len();
+        Self { volume: volume.into(), volume_id: record.id, count_before, newest: newest.into() }
+    }
+
+    /// The volume and its `--keep`, unless the volume or the schedule has been deleted during the run.
+    fn find<'a>(&self, catalog: &'a Catalog) -> Option<(&'a Volume, usize)> {
+        let record = catalog.volumes.get(&self.volume).filter(|record| record.id == self.volume_id)?;
+        Some((record, record.schedules.get(&JobKind::Snapshot)?.keep? as usize))
+    }
+
+    /// Whether the new snapshot appears older than another one. That happens after the clock was set back, in a cluster
+    /// whose catalog level does not allow sequence numbers yet.
+    #[must_use]
+    pub fn is_out_of_order(&self, catalog: &Catalog) -> bool {
+        self.find(catalog).is_some_and(|(record, _)| in_order(record, None) != in_order(record, Some(&self.newest)))
+    }
+
+    /// Raises the catalog level, and gives the new snapshot the highest sequence number.
+    pub fn correct_order(&self, edit: &mut Edit<'_>) {
+        let Some(sequence) = self.find(&edit.catalog).map(|(record, _)| next_sequence(record)) else { return };
+        if let Some(snapshot) = edit.volume(&self.volume).ok().and_then(|it| it.snapshots.get_mut(&self.newest)) {
+            snapshot.sequence = sequence;
+            edit.require_safety_level();
+        }
+    }
+
+    /// Deletes the snapshots beyond `--keep`. One that a clone or a rollback is reading stays until a later run.
+    pub fn delete_expired(&self, edit: &mut Edit<'_>) {
+        let Some((record, keep)) = self.find(&edit.catalog) else { return };
+        for name in beyond(record, keep, Some(&self.newest)) {
+            // The only possible refusal is that of a snapshot with a reader.
+            let _ = delete_snapshot(edit, &self.volume, &name);
+        }
+    }
+
+    /// Deletes one more snapshot if the schedule stands in the way of a rollback, and returns the error that the run
+    /// reports for that. The caller measures the pools again and repeats the call until it returns `None`.
+    pub fn make_room(&self, edit: &mut Edit<'_>, pools: &[PoolChange]) -> Option<CatalogError> {
+        let (record, _) = self.find(&edit.catalog)?;
+        let over_limit = self.beyond_limit(record);
+        let (name, message) =
+            over_limit.or_else(|| pools.iter().find_map(|pool| self.beyond_room(&edit.catalog, record, pool)))?;
+        delete_snapshot(edit, &self.volume, &name).ok().map(|_| CatalogError::new(message))
+    }
+
+    /// The snapshot to delete so that a rollback can save the data that it replaces, and the message.
+    fn beyond_limit(&self, record: &Volume) -> Option<(String, String)> {
+        let all = in_order(record, Some(&self.newest));
+        let (name, _) = *all.first().filter(|(name, _)| all.len() > 1 || **name == self.newest)?;
+        let volume = &self.volume;
+        let message = format!(
+            "deleted {volume}@{name} early, because a rollback needs one of the {SNAPSHOTS_MAX} snapshots that a volume can have; delete other snapshots, or lower --keep"
+        );
+        (record.snapshots.len() >= SNAPSHOTS_MAX).then(|| (name.clone(), message))
+    }
+
+    /// The snapshot to delete because the run has left too little room in a pool, and the message.
+    fn beyond_room(&self, catalog: &Catalog, record: &Volume, change: &PoolChange) -> Option<(String, String)> {
+        let (PoolChange { node, pool, before, after }, volume) = (change, &self.volume);
+        let mut stored = in_order(record, Some(&self.newest));
+        let count = stored.len();
+        stored.retain(|(_, it)| it.parts.get(node).is_some_and(|part| part.disk.pool.as_ref() == Some(pool)));
+        // Without a new snapshot in the pool, nothing would take the place of the deleted one.
+        stored.last().filter(|(name, _)| **name == self.newest)?;
+        let (name, has_older) = (stored[0].0, stored.len() > 1);
+        if after.is_thin {
+            let percent = after.used_percent;
+            let is_due = percent >= THIN_PERCENT_HIGH && count > self.count_before
+                || percent >= THIN_PERCENT_CRITICAL && count == self.count_before;
+            let message = format!(
+                "deleted {volume}@{name} early, because the thin pool {pool} on {node} is {percent}% full; extend the pool, or lower --keep"
+            );
+            return (is_due && has_older).then(|| (name.clone(), message));
+        }
+        let needed = rollback_room(catalog, change, stored.iter().map(|(_, it)| room_for_disk(it.size)).sum());
+        // Two snapshots of the same data differ slightly in the space that they take.
+        let has_taken_room = before.free.saturating_sub(after.free) > record.size / 100;
+        let is_due = match has_older {
+            true => has_taken_room || count > self.count_before,
+            false => before.free >= needed && count > self.count_before,
+        };
+        let message = format!(
+            "deleted {volume}@{name} early, because a rollback needs {} free in the pool {pool} on {node}; add space to the pool, or lower --keep",
+            format_size(needed)
+        );
+        (is_due && after.free < needed).then(|| (name.clone(), message))
+    }
+}
+
+/// The free space for the largest rollback in a pool that would fit if `reclaimable` more bytes were free.
+fn rollback_room(catalog: &Catalog, PoolChange { node, pool, after, .. }: &PoolChange, reclaimable: u64) -> u64 {
+    let (mut unallocated, mut needs) = (after.total, Vec::new());
+    for volume in catalog.volumes.values() {
+        let Some(copy) = volume.copies.get(node) else { continue };
+        if copy.disk.pool.as_ref() == Some(pool) {
+            unallocated = unallocated.saturating_sub(volume.size);
+        }
+        if copy.disk.pool.as_ref().unwrap_or(&volume.pool) == pool {
+            needs.extend(volume.snapshots.values().map(|snapshot| room_for_disk(snapshot.size)));
+        }
+    }
+    let attainable = unallocated.min(after.free.saturating_add(reclaimable));
+    needs.into_iter().filter(|needed| *needed <= attainable).max().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests;
