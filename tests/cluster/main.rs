@@ -78,6 +78,7 @@ mod volume_commands;
 mod volume_crashes;
 mod volume_file_systems;
 mod volume_lab;
+mod volume_model;
 mod volume_users;
 mod volumes;
 mod writer;
