@@ -201,6 +201,10 @@ impl RepairStep {
 }
 
 #[cfg(test)]
+#[path = "../../tests/compat/packets.rs"]
+mod released_packets;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::wire::framing::{Features, PacketReader, Stream};

@@ -57,6 +57,7 @@ mod pools;
 mod probes;
 mod random;
 mod recipes;
+mod released_mount;
 mod reports;
 mod resize;
 mod rollouts;

@@ -1,27 +1,24 @@
 //! The stores of a three-member cluster that the release has written: log, snapshot, history, timeline, certificates.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
-use std::time::UNIX_EPOCH;
 
 use serde_json::{Value, json};
 use shimai::cluster::state::{ClusterState, Entry};
 
+use crate::relocation::{read_records, start_fixture, write_records};
 use crate::samples::{assert_survives, first_loss};
 use crate::site::{MEMBERS, Site};
 use crate::volumes::{FIRST_WRITE, assert_contents};
 use crate::wait::{SHORT, until};
 
-/// The first three numbers of the members' addresses in the fixture.
-const FIXTURE_NET: &str = "127.100.100";
-
-/// The length of a record's header, and the alignment of records.
-const RECORD_HEADER_BYTES: usize = 16;
-
 #[test]
 fn stored_snapshot_and_log_entries_decode_without_loss() {
-    let site = Site::with_fixture("cluster");
+    assert_store_decodes("cluster");
+    assert_store_decodes("volumes");
+}
+
+fn assert_store_decodes(fixture: &str) {
+    let site = Site::with_fixture(fixture);
     let snapshot = read_records(&site.path("alpha/state/cluster/snapshot"));
     assert_survives::<ClusterState>("the snapshot", snapshot[1].as_bytes());
 
@@ -86,59 +83,9 @@ pub(crate) fn member_numbers(status: &Value) -> std::collections::BTreeMap<Strin
 
 /// Starts the current daemons on the release's stores, and waits until the cluster is healthy.
 pub(crate) fn start_cluster() -> Site {
-    let mut site = Site::with_fixture("cluster");
-    for member in MEMBERS {
-        relocate_store(&site, member);
-        site.start(member);
-    }
+    let site = start_fixture("cluster", &MEMBERS);
     site.wait_for_health();
     site
-}
-
-/// Makes a store look as if the release had written it here.
-///
-/// A log names its machine and inode, so that a daemon can reject a copy. The addresses change too, so that tests can
-/// run at the same time.
-fn relocate_store(site: &Site, member: &str) {
-    let [log, snapshot, notes] = ["log", "snapshot", "listen.json"].map(|it| format!("{member}/state/cluster/{it}"));
-    fs::write(site.path(&notes), site.text(&notes).replace(FIXTURE_NET, &site.net)).unwrap();
-    let relocated = |name: &str| -> Vec<String> {
-        read_records(&site.path(name)).iter().map(|record| record.replace(FIXTURE_NET, &site.net)).collect()
-    };
-    write_records(&site.path(&snapshot), &relocated(&snapshot));
-
-    let (mut records, file) = (relocated(&log), fs::metadata(site.path(&log)).unwrap());
-    let mut head: Value = serde_json::from_str(&records[0]).unwrap();
-    let created = file.created().ok().map(|created| created.duration_since(UNIX_EPOCH).unwrap());
-    head["binding"] = json!({
-        "machine": fs::read_to_string("/etc/machine-id").unwrap_or_default().trim(),
-        "inode": file.ino(),
-        "born": created.map(|created| (created.as_secs(), created.subsec_nanos())),
-    });
-    records[0] = head.to_string();
-    write_records(&site.path(&log), &records);
-}
-
-/// Reads the release's record format: magic, length, CRC of the payload, CRC of these three, payload, padding.
-fn read_records(path: &Path) -> Vec<String> {
-    let (bytes, mut at, mut records) = (fs::read(path).unwrap(), 0, Vec::new());
-    while at < bytes.len() {
-        let length = u32::from_le_bytes(bytes[at + 4..at + 8].try_into().unwrap()) as usize;
-        records.push(String::from_utf8(bytes[at + RECORD_HEADER_BYTES..][..length].to_vec()).unwrap());
-        at += (RECORD_HEADER_BYTES + length).next_multiple_of(RECORD_HEADER_BYTES);
-    }
-    records
-}
-
-/// Writes records in the release's format. The file keeps its inode.
-fn write_records(path: &Path, records: &[String]) {
-    let mut bytes = Vec::new();
-    for payload in records.iter().map(String::as_bytes) {
-        let header = [*b"smRC", (payload.len() as u32).to_le_bytes(), crc32c::crc32c(payload).to_le_bytes()].concat();
-        bytes.extend([&header[..], &crc32c::crc32c(&header).to_le_bytes(), payload].concat());
-        bytes.resize(bytes.len().next_multiple_of(RECORD_HEADER_BYTES), 0);
-    }
-    fs::write(path, bytes).unwrap();
 }
 
 #[test]

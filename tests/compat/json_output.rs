@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -31,6 +32,10 @@ fn json_of_a_pair_keeps_its_keys() {
     check("checkpoint-create", || site.run("alpha", "checkpoint create data --json"));
     check("checkpoint-list", || site.run("alpha", "checkpoint list data --json"));
     check("bench", || site.run("alpha", "bench data --load randrw --depth 1 --flush-every 10 --seconds 1 --json"));
+
+    fs::File::options().write(true).open(site.path("bravo/disk")).unwrap().write_all_at(b"differs", 0).unwrap();
+    assert_eq!(site.output("alpha", "verify --wait data", "").status.code(), Some(10));
+    check("differences", || site.run("alpha", "differences data --json"));
 }
 
 /// The samples reach states that are hard to hold in a daemon, such as a running resync.
@@ -55,7 +60,7 @@ fn json_of_a_split_brain_keeps_its_keys() {
     NODES.iter().for_each(|node| drop(site.run(node, "disconnect data")));
     for node in NODES {
         site.run(node, "primary data");
-        Nbd::open(&site.nbd_socket(node), "data").unwrap().write(0, &[0x66; 4096]).unwrap();
+        Nbd::open(&site.nbd_socket(node, "data"), "data").unwrap().write(0, &[0x66; 4096]).unwrap();
         site.retry(node, "secondary data");
     }
     NODES.iter().for_each(|node| drop(site.run(node, "connect data")));
@@ -71,6 +76,8 @@ fn json_of_a_split_brain_keeps_its_keys() {
 fn json_of_a_cluster_keeps_its_keys() {
     let site = start_cluster();
     check("cluster-status", || site.run("alpha", "cluster status --json"));
+    // This adds a storage event, which has one more key.
+    site.run("alpha", "volume create new --size 2M");
     check("timeline", || site.run("alpha", "timeline -1 --json"));
 
     // Cluster events are printed only when they happen.
@@ -89,7 +96,7 @@ fn json_of_a_cluster_keeps_its_keys() {
 }
 
 /// Asserts that the output has every key of the golden file `name`.
-fn check(name: &str, output: impl Fn() -> String) {
+pub(crate) fn check(name: &str, output: impl Fn() -> String) {
     let record = || {
         let keys = keys(&output());
         // A path needs a line of its own only if it has no type.

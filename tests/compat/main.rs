@@ -1,35 +1,57 @@
-//! Guards for release 614d7bd: its stored data, messages, JSON output, commands and Rust API keep working.
+//! Guards for releases 0.1.0 and 0.2.0: their stored data, messages, output, commands and Rust API keep working.
 //!
-//! The files in `api/`, `fixtures/` and `golden/` describe the release, and `tools/record-release` makes them from the
-//! release. When a test here fails, change the code and leave those files as they are.
+//! The files in `api/`, `fixtures/` and `golden/` describe the releases, and `tools/record-release` makes them from the
+//! released commits. When a test here fails, change the code and leave those files as they are.
 //!
-//! The tests need no root, no system package and no git history. Their daemons listen on loopback addresses only.
+//! The tests need no root, no git history and no program but gzip. Their daemons listen on loopback addresses only.
 
 // The release was recorded without this feature, which makes `mutant` a function that is not const.
 #[cfg(not(feature = "mutants"))]
 #[rustfmt::skip]
 mod api;
+mod catalog;
+mod client;
 mod cluster_store;
 mod commands;
+mod interfaces;
 mod json_output;
+mod member_calls;
 mod messages;
 #[path = "../harness/nbd.rs"]
 #[allow(dead_code, reason = "shared with the system tests, which use more of it")]
 mod nbd;
+mod relocation;
 mod samples;
 mod site;
 mod upgrade;
+mod upgrade_volumes;
 mod volumes;
 #[path = "../harness/wait.rs"]
 #[allow(dead_code, reason = "shared with the system tests, which use more of it")]
 mod wait;
 
-/// Returns the golden file `name`. With `SHIMAI_COMPAT_RECORD` set, first stores `current` as that file.
+/// The release that `SHIMAI_COMPAT_RECORD` records, and its directory in `golden/`.
+const LATEST_RELEASE: &str = "0.2.0";
+/// The directories of the earlier releases in `golden/`. That of 0.1.0 is `golden/` itself.
+const EARLIER_RELEASES: [&str; 1] = ["."];
+
+/// Returns the lines that any release has in its golden file `name`.
 ///
-/// Only `tools/record-release` sets the variable, in a checkout of the release.
+/// With `SHIMAI_COMPAT_RECORD` set, first stores the lines of `current` that no earlier release has. Only
+/// `tools/record-release` sets the variable, in a checkout of the latest release.
 fn golden_or_record(name: &str, current: impl FnOnce() -> String) -> String {
+    let path = |release: &str| samples::directory().join("golden").join(release).join(name);
+    let read = |release: &str| path(release).exists().then(|| samples::golden(&format!("{release}/{name}")));
+    let mut released: String = EARLIER_RELEASES.into_iter().filter_map(read).collect();
     if std::env::var_os("SHIMAI_COMPAT_RECORD").is_some() {
-        std::fs::write(samples::directory().join("golden").join(name), current()).unwrap();
+        let known: std::collections::BTreeSet<&str> = released.lines().collect();
+        let added: String = current().lines().filter(|it| !known.contains(it)).flat_map(|it| [it, "\n"]).collect();
+        if !added.is_empty() {
+            std::fs::create_dir_all(path(LATEST_RELEASE).parent().unwrap()).unwrap();
+            std::fs::write(path(LATEST_RELEASE), added).unwrap();
+        }
     }
-    samples::golden(name)
+    released.extend(read(LATEST_RELEASE));
+    assert!(!released.is_empty(), "no release has the golden file {name}");
+    released
 }

@@ -6,9 +6,9 @@
 use serde_json::{Value, json};
 use shimai::cluster::agent::{catalogue, tools};
 use shimai::cluster::report::overview;
-use shimai::cluster::{controller, execution, grants, state};
+use shimai::cluster::{catalog, controller, execution, grants, state, storage, volume_definitions};
 use shimai::control::{self, checkpoint, split_brain};
-use shimai::manager::consensus;
+use shimai::manager::{agents, consensus};
 
 use crate::samples::{assert_samples_survive, first_loss, golden};
 
@@ -38,7 +38,7 @@ fn documents_inside_control_messages_keep_every_field() {
 #[test]
 fn storage_report_keeps_every_field() {
     let fixture = include_bytes!("fixtures/storage-report.json");
-    crate::samples::assert_survives::<shimai::cluster::storage::StorageReport>("the storage report", fixture);
+    crate::samples::assert_survives::<storage::StorageReport>("the storage report", fixture);
 }
 
 #[test]
@@ -78,6 +78,30 @@ fn calls_between_members_keep_every_field() {
     assert_samples_survive::<controller::ForceRequest>("members/force");
     assert_samples_survive::<overview::LeaderActivity>("members/work");
     assert_samples_survive::<catalogue::Description>("members/survey-description");
+}
+
+#[test]
+fn storage_commands_and_device_requests_keep_every_field() {
+    assert_samples_survive::<catalog::StorageCommand>("0.2.0/control/storage-command");
+    assert_samples_survive::<tools::Query>("0.2.0/control/agent-query");
+    assert_samples_survive::<agents::DeviceRequest>("0.2.0/control/device-request");
+    assert_samples_survive::<agents::DeviceReply>("0.2.0/control/device-reply");
+}
+
+#[test]
+fn catalog_and_multi_copy_records_keep_every_field() {
+    assert_samples_survive::<grants::GrantLedger>("0.2.0/members/grants");
+    assert_samples_survive::<catalog::GrantChange>("0.2.0/members/grant-change");
+    assert_samples_survive::<grants::CopyEntry>("0.2.0/members/copy-entry");
+    assert_samples_survive::<storage::StorageReport>("0.2.0/members/storage-report");
+}
+
+#[test]
+fn replies_about_storage_keep_every_field() {
+    assert_samples_survive::<control::copies::CopyStatus>("0.2.0/members/copy-status");
+    assert_samples_survive::<catalog::CatalogError>("0.2.0/members/catalog-error");
+    assert_samples_survive::<catalog::PoolUsage>("0.2.0/members/pool-usage");
+    assert_samples_survive::<volume_definitions::VolumeDefinition>("0.2.0/members/volume-definition");
 }
 
 #[test]

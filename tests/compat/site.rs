@@ -2,20 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::TcpListener;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 
-use flate2::read::GzDecoder;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::nbd::Nbd;
-use crate::samples;
-use crate::wait::{SHORT, until};
+use super::nbd::Nbd;
+use super::wait::{SHORT, until};
 
 /// The members of a cluster. The last one is the arbiter.
 pub(crate) const MEMBERS: [&str; 3] = ["alpha", "bravo", "charlie"];
@@ -23,6 +22,10 @@ pub(crate) const MEMBERS: [&str; 3] = ["alpha", "bravo", "charlie"];
 pub(crate) const NODES: [&str; 2] = ["alpha", "bravo"];
 /// A node that joins later, to take a copy.
 pub(crate) const NEW_NODE: &str = "echo";
+/// The members of a cluster that has volumes with three copies.
+pub(crate) const COPY_NODES: [&str; 3] = ["alpha", "bravo", NEW_NODE];
+
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures");
 
 /// The port by which a test claims a range of loopback addresses.
 const CLAIM_PORT: u16 = 7779;
@@ -39,7 +42,7 @@ pub(crate) struct Site {
 }
 
 /// The directory of the programs under test.
-pub(crate) fn current_programs() -> PathBuf {
+fn current_programs() -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_shimaid")).parent().unwrap().to_owned()
 }
 
@@ -55,14 +58,14 @@ impl Site {
             .expect("a range of loopback addresses is free");
         let directory = tempfile::tempdir().unwrap();
         let site = Self { directory, net, _claim: claim, daemons: BTreeMap::new(), programs: BTreeMap::new() };
-        site.unpack(&samples::directory().join("fixtures/shimai.conf.in"), site.directory.path());
+        site.unpack(&Path::new(FIXTURES).join("shimai.conf.in"), site.directory.path());
         site
     }
 
     /// A site with the files that the release has left in the fixture `name`.
     pub(crate) fn with_fixture(name: &str) -> Self {
         let site = Self::empty();
-        for entry in fs::read_dir(samples::directory().join("fixtures").join(name)).unwrap() {
+        for entry in fs::read_dir(Path::new(FIXTURES).join(name)).unwrap() {
             site.unpack(&entry.unwrap().path(), site.directory.path());
         }
         site
@@ -74,14 +77,20 @@ impl Site {
             fs::create_dir(&target).unwrap();
             return fs::read_dir(source).unwrap().for_each(|entry| self.unpack(&entry.unwrap().path(), &target));
         }
-        let mut bytes = Vec::new();
+        let target = parent.join(source.file_stem().unwrap());
         if source.extension().is_some_and(|extension| extension == "in") {
             let text = fs::read_to_string(source).unwrap().replace("@NET@", &self.net);
-            bytes = text.replace("@DIR@", self.directory.path().to_str().unwrap()).into_bytes();
-        } else {
-            GzDecoder::new(File::open(source).unwrap()).read_to_end(&mut bytes).unwrap();
+            return fs::write(target, text.replace("@DIR@", self.directory.path().to_str().unwrap())).unwrap();
         }
-        fs::write(parent.join(source.file_stem().unwrap()), bytes).unwrap();
+        // In a debug build, a Rust decoder takes longer than the tests themselves.
+        let output = Command::new("gzip").arg("-dc").arg(source).output().expect("cannot run gzip");
+        assert!(output.status.success(), "cannot unpack {}", source.display());
+        // Most of a disk is zeroes, which a daemon's first flush need not write.
+        let file = File::create(target).unwrap();
+        file.set_len(output.stdout.len() as u64).unwrap();
+        for (index, block) in output.stdout.chunks(4096).enumerate().filter(|(_, block)| **block != [0; 4096]) {
+            file.write_all_at(block, index as u64 * 4096).unwrap();
+        }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -92,8 +101,13 @@ impl Site {
         fs::read_to_string(self.path(name)).unwrap_or_else(|error| panic!("cannot read {name}: {error}"))
     }
 
-    pub(crate) fn nbd_socket(&self, node: &str) -> PathBuf {
-        self.path(&format!("run/{node}/data.nbd"))
+    pub(crate) fn nbd_socket(&self, node: &str, volume: &str) -> PathBuf {
+        self.path(&format!("run/{node}/{volume}.nbd"))
+    }
+
+    /// The address of a member's HTTP server. The members' names begin with different letters.
+    pub(crate) fn http_address(&self, node: &str) -> String {
+        format!("{}.{}:9942", self.net, node.as_bytes()[0])
     }
 
     fn command(&self, node: &str, program: &str) -> Command {
@@ -112,6 +126,7 @@ impl Site {
         let mut command = self.command(node, "shimaid");
         command.arg("--state-dir").arg(self.path(&format!("{node}/state")));
         command.args(["--buffered", "--parent", &std::process::id().to_string()]);
+        command.args(["--http-listen", &self.http_address(node)]);
         command.args((!NODES.contains(&node) && node != NEW_NODE).then_some("--arbiter"));
         self.daemons.insert(node, command.stdin(Stdio::null()).stderr(log).spawn().unwrap());
         self.retry(node, "events --now");
@@ -126,13 +141,18 @@ impl Site {
         self.daemons.remove(node);
     }
 
-    /// Runs `shimai` on a member. Returns its output, or all that it printed if it fails.
-    pub(crate) fn try_run(&self, node: &str, line: &str, input: &str) -> Result<String, String> {
+    /// Runs `shimai` on a member.
+    pub(crate) fn output(&self, node: &str, line: &str, input: &str) -> Output {
         let mut command = self.command(node, "shimai");
         command.args(line.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-        let output = child.wait_with_output().unwrap();
+        child.wait_with_output().unwrap()
+    }
+
+    /// Runs `shimai` on a member. Returns its output, or all that it printed if it fails.
+    pub(crate) fn try_run(&self, node: &str, line: &str, input: &str) -> Result<String, String> {
+        let output = self.output(node, line, input);
         let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
         match output.status.success() {
             true => Ok(stdout),
@@ -182,9 +202,28 @@ impl Site {
         })
     }
 
+    /// Waits until every running member reports a healthy cluster.
+    pub(crate) fn wait_for_members(&self) {
+        let check = |member: &&str| self.try_run(member, "top -1", "").map(drop);
+        until("the cluster is healthy", SHORT, || self.daemons.keys().try_for_each(check));
+    }
+
+    /// Waits until a node serves the volume, and returns it.
+    pub(crate) fn primary(&self, volume: &str) -> &'static str {
+        let line = format!("check primary {volume}");
+        let is_primary = |node: &&str| self.try_run(node, &line, "").is_ok();
+        until(&line, SHORT, || self.daemons.keys().copied().find(is_primary).ok_or("no node is Primary"))
+    }
+
+    /// Reads a whole volume from its Primary.
+    pub(crate) fn read_volume(&self, volume: &str) -> Vec<u8> {
+        self.read_export(self.primary(volume), volume)
+    }
+
     /// Reads a whole export.
     pub(crate) fn read_export(&self, node: &str, export: &str) -> Vec<u8> {
-        let mut nbd = until("the export opens", SHORT, || Nbd::open(&self.nbd_socket(node), export));
+        let socket = self.nbd_socket(node, export.split(['@', '/']).next().unwrap());
+        let mut nbd = until(&format!("{export} opens on {node}"), SHORT, || Nbd::open(&socket, export));
         let mut bytes = Vec::new();
         for offset in (0..nbd.bytes).step_by(1 << 20) {
             bytes.extend_from_slice(&nbd.read(offset, (nbd.bytes - offset).min(1 << 20) as u32).unwrap());
@@ -199,7 +238,7 @@ impl Drop for Site {
             let _ = daemon.kill();
             let _ = daemon.wait();
         }
-        for member in MEMBERS.iter().filter(|_| std::thread::panicking()) {
+        for member in MEMBERS.iter().chain(&[NEW_NODE]).filter(|_| std::thread::panicking()) {
             let log = fs::read_to_string(self.path(&format!("{member}.log"))).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             eprintln!("--- end of {member}'s log\n{}", lines[lines.len().saturating_sub(30)..].join("\n"));

@@ -30,8 +30,18 @@ const BACKED_UP: [Write; 5] =
 /// Asserts that a whole volume holds exactly these writes, and zeroes elsewhere.
 #[track_caller]
 pub(crate) fn assert_contents(found: &[u8], writes: &[Write]) {
-    let mut expected = vec![0; VOLUME_BYTES];
-    writes.iter().for_each(|&(byte, offset, length)| expected[offset..offset + length].fill(byte));
+    assert_image(found, &image(VOLUME_BYTES, writes));
+}
+
+/// The contents of a blank volume after these writes.
+pub(crate) fn image(bytes: usize, writes: &[Write]) -> Vec<u8> {
+    let mut image = vec![0; bytes];
+    writes.iter().for_each(|&(byte, offset, length)| image[offset..offset + length].fill(byte));
+    image
+}
+
+#[track_caller]
+pub(crate) fn assert_image(found: &[u8], expected: &[u8]) {
     assert_eq!(found.len(), expected.len(), "the size of the volume");
     let differs = found.chunks(4 * KIB).zip(expected.chunks(4 * KIB)).position(|(found, expected)| found != expected);
     assert_eq!(differs, None, "the first 4 KiB block that differs");

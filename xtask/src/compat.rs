@@ -1,7 +1,7 @@
-//! The compatibility checks that need the release itself, which is taken from git.
+//! The compatibility checks that need the releases themselves, which are taken from git.
 //!
-//! The release's benches and fuzz targets must compile unchanged against the current library, and a cluster must
-//! survive a rolling upgrade from the release. `tests/compat` has the guards that need no git history.
+//! Each release's benches and fuzz targets must compile unchanged against the current library, and a cluster must
+//! survive a rolling upgrade from each release. `tests/compat` has the guards that need no git history.
 
 use crate::run::cargo;
 use anyhow::{Context, Result, ensure};
@@ -10,13 +10,32 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The commit that counts as released.
-const RELEASE: &str = "614d7bd";
+struct Release {
+    version: &'static str,
+    commit: &'static str,
+    /// The version of criterion that its benches use.
+    criterion: &'static str,
+    /// The test in `tests/compat` that upgrades a cluster with the features of this release.
+    upgrade_test: &'static str,
+}
 
-/// Names a directory with the release's `shimai` and `shimaid`. If it is not set, they are built.
+const RELEASES: [Release; 2] = [
+    Release {
+        version: "0.1.0",
+        commit: "614d7bd",
+        criterion: "0.5",
+        upgrade_test: "upgrade::rolling_upgrade_keeps_every_acknowledged_write",
+    },
+    Release {
+        version: "0.2.0",
+        commit: "91b95dec",
+        criterion: "0.8",
+        upgrade_test: "upgrade_volumes::created_volumes_and_their_commands_work_throughout_a_rolling_upgrade",
+    },
+];
+
+/// Names a directory with `VERSION/shimai` and `VERSION/shimaid` for each release. If it is not set, they are built.
 const PROGRAMS_VARIABLE: &str = "SHIMAI_RELEASE_PROGRAMS";
-
-const UPGRADE_TEST: &str = "upgrade::rolling_upgrade_keeps_every_acknowledged_write";
 
 /// This fuzz target includes a private source file of the library, so it is no caller of the public API.
 const USES_PRIVATE_FILE: &str = "rm_message";
@@ -27,6 +46,7 @@ const CALLERS_MANIFEST: &str = r#"
 
 [package]
 name = "shimai-fuzz"
+version = "@VERSION@"
 edition = "2024"
 autobins = false
 autobenches = false
@@ -40,7 +60,7 @@ bench = false
 arbitrary = { version = "1", features = ["derive"] }
 bytes = "1.9"
 crc32c = "0.6"
-criterion = { version = "0.5", default-features = false }
+criterion = { version = "@CRITERION@", default-features = false }
 libfuzzer-sys = { version = "0.4", default-features = false }
 mimalloc = "0.1"
 nix = { version = "0.30", features = ["time"] }
@@ -52,23 +72,30 @@ tempfile = "3"
 tokio = { version = "1", features = ["io-util"] }
 "#;
 
-/// Checks compatibility with the last release: its callers of the library, and its programs.
+/// Checks compatibility with each release: its callers of the library, and its programs.
 pub(crate) fn run() -> Result<()> {
-    check_callers().context("the release's benches and fuzz targets do not compile against the current library")?;
-    let programs = match std::env::var_os(PROGRAMS_VARIABLE) {
-        Some(directory) => std::path::absolute(directory)?,
-        None => build_release()?,
-    };
-    for program in ["shimai", "shimaid"].map(|name| programs.join(name)) {
-        ensure!(program.is_file(), "{} does not exist; correct or unset {PROGRAMS_VARIABLE}", program.display());
+    let prebuilt = std::env::var_os(PROGRAMS_VARIABLE);
+    let programs = std::path::absolute(prebuilt.clone().unwrap_or_else(|| "target/compat/programs".into()))?;
+    for release in &RELEASES {
+        check_callers(release).with_context(|| {
+            format!("the benches and fuzz targets of {} do not compile against the current library", release.version)
+        })?;
+        let directory = programs.join(release.version);
+        if prebuilt.is_none() {
+            build_release(release, &directory)?;
+        }
+        for program in ["shimai", "shimaid"].map(|name| directory.join(name)) {
+            ensure!(program.is_file(), "{} does not exist; correct or unset {PROGRAMS_VARIABLE}", program.display());
+        }
+        upgrade_from(release, &programs)?;
     }
-    upgrade_from(&programs)
+    Ok(())
 }
 
-fn check_callers() -> Result<()> {
-    let directory = Path::new("target/compat/callers");
-    extract(directory, &["benches", "fuzz/src", "fuzz/fuzz_targets", "tests"])?;
-    let mut manifest = CALLERS_MANIFEST.to_owned();
+fn check_callers(release: &Release) -> Result<()> {
+    let directory = &PathBuf::from(format!("target/compat/callers-{}", release.version));
+    extract(release, directory, &["benches", "fuzz/src", "fuzz/fuzz_targets", "tests"])?;
+    let mut manifest = CALLERS_MANIFEST.replace("@CRITERION@", release.criterion).replace("@VERSION@", release.version);
     for (table, dir, extra) in [("bin", "fuzz/fuzz_targets", "bench = false"), ("bench", "benches", "harness = false")]
     {
         for name in target_names(&directory.join(dir))?.iter().filter(|name| *name != USES_PRIVATE_FILE) {
@@ -101,39 +128,48 @@ fn profiles(manifest: &str) -> String {
     tables.flat_map(|table| ["\n[", table]).collect()
 }
 
-/// Builds the release's programs and returns their directory. A second run finds them up to date.
-fn build_release() -> Result<PathBuf> {
-    let source = Path::new("target/compat/release");
-    extract(source, &["."])?;
-    let target = std::path::absolute("target/compat/build")?;
+/// Builds the release's programs and copies them to `directory`. A second run finds them up to date.
+fn build_release(release: &Release, directory: &Path) -> Result<()> {
+    let source = &PathBuf::from(format!("target/compat/source-{}", release.version));
+    extract(release, source, &["."])?;
+    // Both commits have the same package version and old file times, so in one directory cargo could confuse their builds.
+    let target = std::path::absolute(format!("target/compat/build-{}", release.version))?;
     execute(
         cargo().current_dir(source).args(["build", "--locked", "--release", "--bins", "--target-dir"]).arg(&target),
     )?;
-    Ok(target.join("release"))
+    execute(
+        Command::new("install")
+            .current_dir(target)
+            .arg("-Dt")
+            .arg(directory)
+            .args(["release/shimai", "release/shimaid"]),
+    )
 }
 
-fn upgrade_from(programs: &Path) -> Result<()> {
+fn upgrade_from(release: &Release, programs: &Path) -> Result<()> {
+    let Release { version, upgrade_test, .. } = *release;
     let mut test = cargo();
-    test.args(["test", "--locked", "--test", "compat", "--", "--exact", UPGRADE_TEST, "--nocapture"]);
+    test.args(["test", "--locked", "--test", "compat", "--", "--exact", upgrade_test, "--nocapture"]);
     let output = test.env(PROGRAMS_VARIABLE, programs).stderr(Stdio::inherit()).output().context("cannot run cargo")?;
     let text = String::from_utf8_lossy(&output.stdout);
     print!("{text}");
-    ensure!(output.status.success(), "the upgrade from release {RELEASE} failed");
+    ensure!(output.status.success(), "the upgrade from release {version} failed");
     // The test runner also succeeds when no test has that name.
-    let has_run = text.contains(&format!("upgrading from the programs in {}\n", programs.display()));
-    ensure!(has_run, "{UPGRADE_TEST} did not run with the release's programs");
+    let has_run = text.contains(&format!("upgrading from the programs in {}\n", programs.join(version).display()));
+    ensure!(has_run, "{upgrade_test} did not run with the release's programs");
     Ok(())
 }
 
 /// Replaces `directory` with these paths of the release.
-fn extract(directory: &Path, paths: &[&str]) -> Result<()> {
+fn extract(release: &Release, directory: &Path, paths: &[&str]) -> Result<()> {
+    let commit = release.commit;
     if directory.exists() {
         fs::remove_dir_all(directory).with_context(|| format!("cannot remove {}", directory.display()))?;
     }
     fs::create_dir_all(directory)?;
     let archive = directory.with_extension("tar");
-    execute(Command::new("git").arg("archive").arg("--output").arg(&archive).arg(RELEASE).args(paths))
-        .with_context(|| format!("cannot read commit {RELEASE}; in a shallow clone, run `git fetch --unshallow`"))?;
+    execute(Command::new("git").arg("archive").arg("--output").arg(&archive).arg(commit).args(paths))
+        .with_context(|| format!("cannot read commit {commit}; in a shallow clone, run `git fetch --unshallow`"))?;
     execute(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(directory))?;
     Ok(fs::remove_file(archive)?)
 }

@@ -1,0 +1,85 @@
+//! The cluster that release 0.2.0 has left with pools, volumes, snapshots, a schedule and backups.
+//!
+//! `volumes` in `tools/make-fixtures` lists the commands and writes. The cluster suite mounts the volume `files`.
+
+use std::fs;
+
+use serde_json::Value;
+
+use crate::cluster_store::member_numbers;
+use crate::relocation::{relocate_store, start_fixture};
+use crate::samples::first_loss;
+use crate::site::{COPY_NODES, NEW_NODE, Site};
+use crate::volumes::{FIRST_WRITE, Write, assert_image, image};
+use crate::wait::{SHORT, until};
+
+const TRIPLE_BYTES: usize = 12 << 20;
+
+/// The writes to `triple`. The copy on echo has the first two.
+const WRITES: [Write; 4] =
+    [FIRST_WRITE, (0x22, 5 << 20, 128 << 10), (0x33, 9 << 20, 8 << 10), (0x44, 32 << 10, 64 << 10)];
+
+/// The contents of `triple` after its first `count` writes.
+fn triple(count: usize) -> Vec<u8> {
+    image(TRIPLE_BYTES, &WRITES[..count])
+}
+
+#[test]
+fn stored_volumes_snapshots_and_backups_give_back_their_data() {
+    let mut site = start_fixture("volumes", &COPY_NODES[..2]);
+    let released: Vec<Value> = serde_json::from_str(&site.text("volumes.json")).unwrap();
+    let [files, files_first] = ["files.img", "files@first.img"].map(|name| fs::read(site.path(name)).unwrap());
+    assert_catalog(&site, &released);
+    assert_image(&site.read_volume("files"), &files);
+    assert_image(&site.read_volume("triple"), &triple(4));
+    for node in &COPY_NODES[..2] {
+        assert_image(&site.read_export(node, "files@first"), &files_first);
+        assert_image(&site.read_export(node, "triple@first"), &triple(1));
+        assert_image(&site.read_export(node, "triple@second"), &triple(3));
+    }
+    assert_copy_catches_up(&mut site, &released[1]);
+
+    let status = serde_json::from_str(&site.text("status.json")).unwrap();
+    assert_eq!(member_numbers(&site.json(NEW_NODE, "cluster status --json")), member_numbers(&status));
+    site.retry("alpha", "snapshot rollback files first --yes");
+    assert_image(&site.read_volume("files"), &files_first);
+    for (volume, number, expected) in [("triple", 1, triple(1)), ("triple", 2, triple(2)), ("files", 1, files)] {
+        site.retry(site.primary(volume), &format!("restore --yes {volume} backups/{volume}/{number:06}"));
+        assert_image(&site.read_volume(volume), &expected);
+    }
+}
+
+/// Compares the cluster's configuration and volumes with what the release has printed before it stopped.
+fn assert_catalog(site: &Site, released: &[Value]) {
+    let configuration = site.text("configuration").replace("@DIR@/mount", site.path("mount").to_str().unwrap());
+    assert_eq!(site.retry("alpha", "config save"), configuration);
+    for mut volume in released.iter().cloned() {
+        // The Primary may change, and the schedule may run again.
+        volume.as_object_mut().unwrap().retain(|key, _| !["primary", "uri"].contains(&key.as_str()));
+        for schedule in volume["schedules"].as_array_mut().unwrap() {
+            let settings = ["job", "every-seconds", "keep", "directory", "created"];
+            schedule.as_object_mut().unwrap().retain(|key, _| settings.contains(&key.as_str()));
+        }
+        until("the volume is as the release has left it", SHORT, || {
+            let mut current = site.json("alpha", &format!("volume show {} --json", volume["name"].as_str().unwrap()));
+            let is_released =
+                |it: &Value| volume["snapshots"].as_array().unwrap().iter().any(|old| old["name"] == it["name"]);
+            current["snapshots"].as_array_mut().unwrap().retain(is_released);
+            first_loss(&volume, &current).map_or(Ok(()), Err)
+        });
+    }
+}
+
+/// Starts the node whose copy is behind. The stored bitmaps must bring it up to date without a full resync.
+fn assert_copy_catches_up(site: &mut Site, volume: &Value) {
+    let copy = volume["copies"].as_array().unwrap().iter().find(|copy| copy["node"] == NEW_NODE).unwrap();
+    let path = copy["path"].as_str().unwrap();
+    assert_image(&fs::read(path).unwrap()[..TRIPLE_BYTES], &triple(2));
+    relocate_store(site, NEW_NODE);
+    site.start(NEW_NODE);
+    site.wait_for_members();
+    assert_image(&fs::read(path).unwrap()[..TRIPLE_BYTES], &triple(4));
+    assert_image(&site.read_export(NEW_NODE, "triple@first"), &triple(1));
+    let written = site.json(NEW_NODE, "status triple --json")[0]["devices"][0]["written"].as_u64().unwrap();
+    assert!((72..1024).contains(&written), "the resync of 72 KiB has written {written} KiB");
+}

@@ -1,0 +1,110 @@
+//! What scripts and monitoring read from a cluster with created volumes: JSON keys, metrics and exit codes.
+
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use crate::json_output::check;
+use crate::relocation::start_fixture;
+use crate::site::{COPY_NODES, Site};
+use crate::wait::{SHORT, until};
+use crate::{golden_or_record, samples};
+
+/// Commands that change nothing. They run on the Secondary of `files`, without a terminal.
+const COMMANDS: &[&str] = &[
+    "no-such-command",
+    "status --no-such-flag",
+    "status missing",
+    "role files",
+    "primary files",
+    "check liveness",
+    "check primary files",
+    "check replica files",
+    "top -1",
+    "differences files",
+    "resource enable missing",
+    "volume show missing",
+    "volume create 9lives --size 4M",
+    "volume create files --size 4M",
+    "volume create new --size 4M --copies 4",
+    "volume create new --size 4M --pool missing",
+    "volume grow triple --size 4M",
+    "volume set triple no-such-option=1",
+    "volume add-copy triple alpha",
+    "volume delete triple",
+    "volume delete missing --yes",
+    "snapshot create triple first",
+    "snapshot delete triple missing",
+    "snapshot rollback triple first",
+    "snapshot rollback triple missing --yes",
+    "pool delete extra",
+    "schedule create triple backup --every 1d",
+    "schedule delete triple verify",
+    "restore --dry-run triple backups",
+    "restore --dry-run triple missing",
+];
+
+#[test]
+fn cluster_with_volumes_keeps_its_json_keys_metrics_and_exit_codes() {
+    let site = start_fixture("volumes", &COPY_NODES);
+    site.wait_for_members();
+    // The output depends on a node's roles, so the keys are those of all nodes together.
+    for line in ["volume list", "volume show triple", "snapshot list", "pool list", "schedule list", "status triple"] {
+        check(&line.replace(' ', "-"), || COPY_NODES.map(|node| site.retry(node, &format!("{line} --json"))).concat());
+    }
+    let get_all = |path: &str| COPY_NODES.map(|node| get(&site, node, path)).concat();
+    for path in ["report", "storage", "copies"] {
+        check(&format!("http-{path}"), || get_all(path));
+    }
+    assert_lines_remain("metrics.txt", || metrics(&get_all("metrics")));
+
+    let secondary = if site.primary("files") == "alpha" { "bravo" } else { "alpha" };
+    assert_lines_remain("exit-codes.txt", || {
+        COMMANDS.iter().map(|line| format!("shimai {line}: {}", site.output(secondary, line, "").status)).collect()
+    });
+}
+
+/// The samples reach states that are hard to hold in a daemon, such as a running resync.
+#[test]
+fn metrics_of_every_state_keep_their_names_and_labels() {
+    use shimai::watch::metrics::{FAMILIES, render};
+    let reports = samples::golden("control/report.jsonl");
+    let mut current =
+        metrics(&reports.lines().map(|line| render(&serde_json::from_str(line).unwrap())).collect::<String>());
+    current.extend(FAMILIES.iter().map(|(name, _)| (*name).to_owned()));
+    assert_lines_remain("metrics-of-samples.txt", || current.clone());
+}
+
+/// Waits until the current lines include every line of the golden file `name`.
+fn assert_lines_remain(name: &str, current: impl Fn() -> BTreeSet<String>) {
+    let released = golden_or_record(name, || current().iter().flat_map(|line| [line, "\n"]).collect());
+    until(&format!("the output has the lines of {name}"), SHORT, || {
+        let current = current();
+        let lost: Vec<&str> = released.lines().filter(|line| !current.contains(*line)).collect();
+        lost.is_empty().then_some(()).ok_or_else(|| format!("missing or changed: {lost:#?}"))
+    });
+}
+
+/// One line for the type of each metric in a Prometheus text, and one for each of its labels.
+fn metrics(text: &str) -> BTreeSet<String> {
+    let mut facts = BTreeSet::new();
+    for line in text.lines().filter(|line| !line.starts_with("# HELP")) {
+        facts.extend(line.strip_prefix("# TYPE ").map(String::from));
+        if let Some((name, labels)) = line.split_once('{') {
+            let labels = labels.split("\",").filter_map(|label| label.split_once('='));
+            facts.extend(labels.map(|(label, _)| format!("{name}{{{label}}}")));
+        }
+    }
+    facts
+}
+
+fn get(site: &Site, node: &str, path: &str) -> String {
+    let (address, mut reply) = (site.http_address(node), String::new());
+    let mut stream = TcpStream::connect(&address).unwrap();
+    stream.set_read_timeout(Some(SHORT)).unwrap();
+    write!(stream, "GET /{path} HTTP/1.0\r\nHost: {address}\r\n\r\n").unwrap();
+    stream.read_to_string(&mut reply).unwrap();
+    let (head, body) = reply.split_once("\r\n\r\n").unwrap();
+    assert!(head.contains(" 200 OK"), "/{path} on {node}: {reply}");
+    body.to_owned()
+}

@@ -1,0 +1,118 @@
+//! A cluster with a two-copy and a three-copy volume is upgraded from release 0.2.0, one member at a time.
+//!
+//! Clients verify their writes throughout. While the versions are mixed, a member of each runs the storage commands.
+//! Without the release's programs (see `upgrade`), the test restarts one member and runs the commands once.
+
+use std::fs;
+
+use crate::client::{Client, assert_ledger};
+use crate::cluster_store::member_numbers;
+use crate::nbd::Nbd;
+use crate::site::{COPY_NODES, NEW_NODE, Site};
+use crate::upgrade::release_programs;
+use crate::volumes::{assert_image, image};
+use crate::wait::{SHORT, until};
+
+const VOLUMES: [&str; 2] = ["pair", "triple"];
+
+#[test]
+fn created_volumes_and_their_commands_work_throughout_a_rolling_upgrade() {
+    let mut site = Site::empty();
+    site.programs = release_programs("0.2.0", COPY_NODES);
+    create_cluster(&mut site);
+    let numbers = member_numbers(&site.json("alpha", "cluster status --json"));
+    let clients = VOLUMES.map(|volume| Client::start(&site, volume));
+    let wait_for_progress = || clients.iter().for_each(Client::wait_for_progress);
+
+    for member in ["bravo", NEW_NODE, "alpha"] {
+        wait_for_progress();
+        site.stop(member);
+        wait_for_progress();
+        site.programs.remove(member);
+        site.start(member);
+        site.wait_for_members();
+        if site.programs.is_empty() {
+            break;
+        }
+        // alpha runs the release and bravo the current programs. Each is the Primary, for commands from either version.
+        for (primary, other) in [("alpha", "bravo"), ("bravo", "alpha")] {
+            VOLUMES.iter().for_each(|volume| move_primary(&site, volume, primary));
+            wait_for_progress();
+            let (author, copies) = if member == "bravo" { (other, 2) } else { (primary, 3) };
+            run_commands(&site, author, &format!("{member}-{author}"), copies);
+        }
+    }
+    wait_for_progress();
+    let ledgers = clients.map(Client::stop);
+    run_commands(&site, NEW_NODE, "upgraded", 3);
+
+    assert_eq!(member_numbers(&site.json("alpha", "cluster status --json")), numbers, "a member had to join again");
+    for (volume, ledger) in VOLUMES.into_iter().zip(ledgers) {
+        assert_ledger(volume, &site.read_volume(volume), &ledger);
+        for copy in site.json("alpha", &format!("volume show {volume} --json"))["copies"].as_array().unwrap() {
+            assert_ledger(&copy.to_string(), &fs::read(copy["path"].as_str().unwrap()).unwrap(), &ledger);
+        }
+        println!("verified {} acknowledged writes to {volume}", ledger.values().max().unwrap());
+    }
+}
+
+fn create_cluster(site: &mut Site) {
+    fs::write(site.path("shimai.conf"), "").unwrap();
+    COPY_NODES.into_iter().for_each(|member| site.start(member));
+    site.run("alpha", &format!("cluster init upgraded --address {}.1", site.net));
+    for (member, host) in [("bravo", 2), (NEW_NODE, 4)] {
+        let token = site.retry("alpha", "cluster token");
+        site.try_run(member, &format!("cluster join --address {}.{host}", site.net), &token).unwrap();
+    }
+    site.wait_for_members();
+    site.run("alpha", "volume create pair --size 16M --nodes alpha,bravo");
+    site.run("alpha", "volume create triple --size 16M --copies 3");
+    site.wait_for_members();
+}
+
+fn move_primary(site: &Site, volume: &str, node: &str) {
+    if site.primary(volume) != node {
+        site.retry(node, &format!("resource move {volume}-clone {node} --promoted"));
+        site.retry(node, &format!("check primary {volume}"));
+        site.retry(node, &format!("resource clear {volume}-clone"));
+        site.wait_for_members();
+    }
+}
+
+/// Takes snapshots of the volumes in use, and takes the new volume `name` through the other commands.
+fn run_commands(site: &Site, author: &str, name: &str, copies: usize) {
+    println!("{author} runs the commands for {name}");
+    let run = |line: String| drop(site.run(author, &line));
+    for volume in VOLUMES {
+        run(format!("snapshot create {volume} {name}"));
+        let export = format!("{volume}@{name}");
+        assert_image(&site.read_export("alpha", &export), &site.read_export("bravo", &export));
+        run(format!("snapshot delete {volume} {name}"));
+    }
+
+    let write = |byte: u8| {
+        let mut nbd = until("the volume opens", SHORT, || Nbd::open(&site.nbd_socket(site.primary(name), name), name));
+        nbd.write(0, &[byte; 4096]).unwrap();
+    };
+    run(format!("volume create {name} --size 2M --nodes {}", COPY_NODES[..copies].join(",")));
+    site.wait_for_members();
+    write(1);
+    run(format!("snapshot create {name} first"));
+    write(2);
+    run(format!("volume set {name} ping-int=7"));
+    run(format!("schedule create {name} backup --every 1d --to {}", site.path("alpha").display()));
+    run(format!("volume grow {name} --size 4M"));
+    let grown = site.read_volume(name);
+    assert_eq!(grown.len(), 4 << 20);
+    // Release 0.2.0 leaves a pair's old metadata in the added range.
+    assert_image(&grown[..2 << 20], &image(2 << 20, &[(2, 0, 4096)]));
+    run(format!("volume clone {name}@first {name}-copy"));
+    site.wait_for_members();
+    run(format!("snapshot rollback {name} first --yes"));
+    for volume in [name, &format!("{name}-copy")] {
+        assert_image(&site.read_volume(volume), &image(2 << 20, &[(1, 0, 4096)]));
+        // The command is refused until the daemon has noticed the end of that connection.
+        site.retry(author, &format!("volume delete {volume} --yes"));
+    }
+    site.wait_for_members();
+}
