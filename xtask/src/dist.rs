@@ -11,10 +11,13 @@ use crate::steps::{output, run};
 
 const BUILD: [&str; 3] = ["build", "--release", "--locked"];
 
-pub(crate) fn deb() -> Result<()> {
+/// Builds the package in a format that has a script `packaging/build-FORMAT`.
+pub(crate) fn package(format: &str) -> Result<()> {
     run(cargo().args(BUILD).arg("--bins"))?;
     fs::create_dir_all("target/dist")?;
-    run(Command::new("packaging/build-deb").args(["target/release", "target/dist/shimai.deb"]))
+    run(Command::new(format!("packaging/build-{format}"))
+        .arg("target/release")
+        .arg(format!("target/dist/shimai.{format}")))
 }
 
 pub(crate) fn static_program() -> Result<()> {

@@ -125,6 +125,7 @@ const GROUPS: &[Group] = &[
             ("prometheus", &["/usr/bin/prometheus"]),
             ("snmpd", &["/usr/sbin/snmpd"]),
             ("lintian", &["/usr/bin/lintian"]),
+            ("rpm", &["/usr/bin/rpmbuild"]),
             ("podman", &["/usr/bin/podman"]),
             ("crun", &["/usr/bin/crun"]),
             ("docker-compose", &["/usr/bin/docker-compose"]),

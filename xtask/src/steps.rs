@@ -237,7 +237,7 @@ pub(crate) const FULL: &[Step] = &[
         run(Command::new("tests/tools/workloads/fetch").arg("target/workloads"))?;
         run(&mut cargo_release(&["--test", "cluster", "ecosystem::workloads::", "--", "--test-threads=1"]))
     }),
-    function("compat", "the release's benches and fuzz targets, and a rolling upgrade from it", crate::compat::run),
+    function("compat", "each release's benches and fuzz targets, and a rolling upgrade from it", crate::compat::run),
     function("upgrade", "an upgrade from an earlier revision's package, under client load (SHIMAI_EARLIER)", || {
         run(Command::new("tests/tools/build-earlier").arg("target/earlier"))?;
         run(cargo_release(&["--test", "cluster", "an_upgrade_is"])
@@ -386,7 +386,8 @@ pub(crate) const BENCH: &[Step] = &[
 
 /// The steps of `cargo xtask dist`, which build the release files.
 pub(crate) const DIST: &[Step] = &[
-    function("deb", "target/dist/shimai.deb", dist::deb),
+    function("deb", "target/dist/shimai.deb", || dist::package("deb")),
+    function("rpm", "target/dist/shimai.rpm", || dist::package("rpm")),
     function("static", "target/dist/shimai, which needs no library", dist::static_program),
 ];
 

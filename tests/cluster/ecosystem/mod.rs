@@ -21,6 +21,7 @@ mod monitoring;
 mod operations;
 mod pacemaker;
 mod package;
+mod rpm;
 mod systemd_resources;
 mod testbed;
 mod two_primaries;
