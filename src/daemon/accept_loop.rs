@@ -3,6 +3,7 @@
 //! At the limit, the host with the most connections loses its oldest one. So a host that holds many connections open
 //! cannot lock out a load balancer.
 
+use crate::io::task::spawn;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -33,7 +34,7 @@ pub(super) async fn serve<F: Future<Output = ()> + Send + 'static>(
             connections.remove(eviction_index(&hosts)).1.abort();
         }
         let _ = stream.set_nodelay(true);
-        connections.push((from.ip(), tokio::spawn(handle(stream))));
+        connections.push((from.ip(), spawn(handle(stream))));
     }
 }
 

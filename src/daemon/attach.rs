@@ -14,6 +14,7 @@ use super::running::RunningResource;
 use crate::config::{MetaDisk, Volume};
 use crate::control::refusal::ConfigurationRefusal;
 use crate::engine::offline::find_old_end;
+use crate::io::task::spawn_blocking;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::replica::refusal::{Code, Refusal};
 
@@ -46,7 +47,7 @@ pub(super) async fn wait_for_handshake(running: &RunningResource, volume: usize)
 pub(super) async fn grown_disk(resource: &str, volume: &Volume, state_dir: &Path) -> Option<Refusal> {
     let disk = volume.disk.clone().filter(|_| volume.meta == MetaDisk::Internal)?;
     let (path, directory, minor) = (PathBuf::from(&disk), state_dir.to_owned(), volume.minor);
-    let bytes = tokio::task::spawn_blocking(move || find_old_end(&path, &directory, minor)).await.ok()??;
+    let bytes = spawn_blocking(move || find_old_end(&path, &directory, minor)).await.ok()??;
     let message = format!("{disk}: the disk has grown; its metadata is where it ended at {bytes} bytes");
     let next = format!("check-resize {resource}/{}", volume.number);
     Some(Refusal::configuration(ConfigurationRefusal::NoMetadata, message).next(next))
@@ -67,5 +68,5 @@ pub(super) async fn is_disk_error(error: &RequestError, volume: &Volume) -> bool
         Ok(()) => !path.is_dir(),
         Err(errno) => matches!(errno, Errno::EIO | Errno::EROFS),
     };
-    tokio::task::spawn_blocking(is_present).await.unwrap_or(false)
+    spawn_blocking(is_present).await.unwrap_or(false)
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::node::Node;
 use crate::cluster::report::health::{HealthWarning, ReplicaAdvice};
+use crate::io::task::spawn_blocking;
 use crate::manager::Manager;
 use crate::replica::why::Explanation;
 
@@ -13,7 +14,7 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce(&Manager) -> T + Send + 'static,
 ) -> Option<T> {
     let manager: Arc<Manager> = node.manager.read().await.clone()?;
-    tokio::task::spawn_blocking(move || work(&manager)).await.ok()
+    spawn_blocking(move || work(&manager)).await.ok()
 }
 
 /// The cluster's warnings about one resource, or about everything.

@@ -22,6 +22,7 @@ use crate::cluster::report::timeline::{EventKind, TimelineEvent, format_event};
 use crate::control::copies::CopyStatus;
 use crate::control::status::ResourceStatus;
 use crate::control::vitals::Vitals;
+use crate::io::task::{spawn, spawn_blocking};
 use crate::io::{clock, files};
 use crate::manager::Manager;
 use crate::replica::why::{Explanation, explain_with};
@@ -70,7 +71,7 @@ pub(super) async fn report(node: &Arc<Node>, age_max: Duration) -> Arc<Report> {
     // Collect in a task that continues if the client disconnects. Otherwise repeated disconnects could fill a thread's
     // mailbox.
     let node = Arc::clone(node);
-    let collecting = tokio::spawn(async move {
+    let collecting = spawn(async move {
         let mut cache = node.collector.0.lock().await;
         if let Some(report) = known(&cache) {
             return report;
@@ -176,7 +177,7 @@ impl Cache {
         change(check_times);
         if *check_times != before {
             let text = serde_json::to_vec(check_times).expect("strings and numbers always serialize");
-            let written = tokio::task::spawn_blocking(move || {
+            let written = spawn_blocking(move || {
                 files::replace(&path, &text).unwrap_or_else(|error| tracing::warn!("{}: {error}", path.display()));
             });
             // A slow disk must not delay a load balancer's check.

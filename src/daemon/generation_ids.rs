@@ -16,6 +16,7 @@ use crate::control::refusal::ConfigurationRefusal;
 use crate::control::{Request, Response, Verb};
 use crate::engine::offline::peer_entry;
 use crate::io::buffer::{AlignedBuffer, BufferPool};
+use crate::io::task::spawn_blocking;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::dump::{get_gi, show_gi};
 use crate::metadata::layout::{Format, Placement, superblock_offset};
@@ -106,7 +107,7 @@ impl ReadError {
 pub(super) async fn read(volume: &Volume) -> Result<Superblock, ReadError> {
     let paths = backing_paths(volume).ok_or(ReadError::NoDisk)?;
     let (path, placement) = (paths.metadata.unwrap_or(paths.data), placement(&volume.meta));
-    let joined = tokio::task::spawn_blocking(move || read_superblock(path, placement)).await;
+    let joined = spawn_blocking(move || read_superblock(path, placement)).await;
     joined.unwrap_or(Err(ReadError::Interrupted))
 }
 

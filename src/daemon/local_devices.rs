@@ -7,6 +7,7 @@ use tokio::sync::watch;
 
 use super::node::Node;
 use super::running::RunningResource;
+use crate::io::task::spawn_blocking;
 use crate::manager::agents::{LocalDevice, grow_devices, local_devices};
 use crate::model::state::Role;
 
@@ -46,5 +47,5 @@ pub(super) async fn take_over(
 /// The node's working devices.
 pub(super) async fn list(node: &Node) -> Vec<LocalDevice> {
     let run_dir = node.run_dir().to_owned();
-    tokio::task::spawn_blocking(move || local_devices(&run_dir)).await.unwrap_or_default()
+    spawn_blocking(move || local_devices(&run_dir)).await.unwrap_or_default()
 }

@@ -18,6 +18,7 @@ use super::settings::ManagerLink;
 use crate::cluster::controller::volumes::ReplicaEvent;
 use crate::control::{Request, Verb};
 use crate::engine::ManagerEvent;
+use crate::io::task::spawn;
 use crate::manager::VolumeRequest;
 
 /// Runs the manager's orders and forwards resource events to it, until the manager stops.
@@ -93,7 +94,7 @@ fn spawn_and_reply(
     done: oneshot::Sender<Result<(), String>>,
     work: impl Future<Output = Result<(), RequestError>> + Send + 'static,
 ) {
-    tokio::spawn(async move { send_result(done, work.await) });
+    spawn(async move { send_result(done, work.await) });
 }
 
 async fn start(node: Arc<Node>, name: String, manager_link: ManagerLink) -> Result<(), RequestError> {

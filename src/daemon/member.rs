@@ -20,6 +20,7 @@ use super::server::ReplySink;
 use super::{manager_bridge, member_backup, operate};
 use crate::cluster::commands::Hazard;
 use crate::cluster::grants::LeaseTiming;
+use crate::io::task::spawn;
 use crate::io::{device_stack, files};
 use crate::manager::agents::AgentHost;
 use crate::manager::consensus::{self, StartError};
@@ -104,7 +105,7 @@ pub(super) async fn start_supervised(node: &Arc<Node>) -> Result<(), RequestErro
     let _ = member_recovery::repair_files(node, supervisor_id, false);
     let stage = start(node).await?;
     let result = if let StartOutcome::Unusable(why) = &stage { Err(cluster_error(why.clone())) } else { Ok(()) };
-    tokio::spawn(member_recovery::supervise(Arc::clone(node), supervisor_id, stage));
+    spawn(member_recovery::supervise(Arc::clone(node), supervisor_id, stage));
     result
 }
 
@@ -181,13 +182,13 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
         manager.stop().await;
         return Err(RequestError::System { action: "start a thread for the cluster manager".into(), source });
     }
-    tokio::spawn(calls::serve(Arc::downgrade(node), rollout_calls));
-    tokio::spawn(super::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    tokio::spawn(super::volumes::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    tokio::spawn(super::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    tokio::spawn(super::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    tokio::spawn(super::storage_commands::advance_operations(Arc::downgrade(&manager)));
-    tokio::spawn(super::nbd_ports::share(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(calls::serve(Arc::downgrade(node), rollout_calls));
+    spawn(super::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(super::volumes::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(super::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(super::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(super::storage_commands::advance_operations(Arc::downgrade(&manager)));
+    spawn(super::nbd_ports::share(Arc::downgrade(node), Arc::downgrade(&manager)));
     Ok(StartOutcome::Running(Arc::downgrade(manager_slot.insert(manager))))
 }
 

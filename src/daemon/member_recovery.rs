@@ -23,6 +23,7 @@ use super::member_backup::IdentityBackup;
 use super::node::{Node, ShutdownPhase};
 use crate::cluster::grants::SELF_STOP_TIMEOUT;
 use crate::cluster::report::timeline::format_event;
+use crate::io::task::spawn_blocking;
 use crate::io::{date::date, files};
 use crate::manager::{Manager, joining};
 
@@ -139,7 +140,7 @@ pub(super) async fn supervise(node: Arc<Node>, supervisor_id: u64, mut outcome: 
         }
         // A failure here shows again when the manager starts.
         let shared = Arc::clone(&node);
-        let _ = tokio::task::spawn_blocking(move || repair_files(&shared, supervisor_id, false)).await;
+        let _ = spawn_blocking(move || repair_files(&shared, supervisor_id, false)).await;
         if !is_wanted() {
             return;
         }
@@ -153,7 +154,7 @@ async fn is_writable_after(node: &Arc<Node>, supervisor_id: u64, pause: Duration
     tokio::time::sleep(pause).await;
     let node = Arc::clone(node);
     let check = move || repair_files(&node, supervisor_id, false).and_then(|()| probe(&directory(&node)));
-    matches!(tokio::task::spawn_blocking(check).await, Ok(Ok(())))
+    matches!(spawn_blocking(check).await, Ok(Ok(())))
 }
 
 /// Writes and removes a file.
@@ -237,7 +238,7 @@ async fn watch(node: &Arc<Node>, supervisor_id: u64, manager: &Weak<Manager>) ->
             next_check = tokio::time::Instant::now() + CHECK_INTERVAL;
             recorded.clone_from(&others);
             let node = Arc::clone(node);
-            let updated = tokio::task::spawn_blocking(move || update_files(&node, supervisor_id, others)).await.ok()?;
+            let updated = spawn_blocking(move || update_files(&node, supervisor_id, others)).await.ok()?;
             if let Some(why) = updated.as_ref().err().filter(|_| !has_warned) {
                 tracing::warn!("cannot update this member's files, and will keep trying: {why}");
             }

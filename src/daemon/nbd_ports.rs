@@ -22,6 +22,7 @@ use super::node::Node;
 use crate::config::Config;
 use crate::engine::NbdListen;
 use crate::io::files;
+use crate::io::task::spawn_blocking;
 use crate::manager::ROLLOUT;
 use crate::manager::consensus::{CallError, MemberCall};
 
@@ -133,7 +134,7 @@ async fn update(
     change(&mut table);
     if table != before {
         let (target, text) = (path.clone(), serde_json::to_vec_pretty(&table).expect("the keys are text"));
-        let written = tokio::task::spawn_blocking(move || files::replace(&target, &text)).await;
+        let written = spawn_blocking(move || files::replace(&target, &text)).await;
         written.map_err(|_| RequestError::Interrupted)?.map_err(failed)?;
         node.nbd_ports.changed.send_replace(());
     }

@@ -17,6 +17,7 @@ use crate::engine::{NbdListen, ResyncOrder};
 use crate::io::descriptor::Descriptor;
 use crate::io::interfaces;
 use crate::io::random::fill_random;
+use crate::io::task::spawn;
 use crate::manager::Manager;
 
 use super::arguments::Arguments;
@@ -413,10 +414,10 @@ impl Node {
         let running = Arc::new(RunningResource::start(spec, extensions, resource).await?);
         running.observe(self.storage_reports.observer(&name));
         let sizes = running.watch_differences();
-        tokio::spawn(super::differences::report_to_cluster(Arc::clone(&self.manager), name.clone(), sizes));
+        spawn(super::differences::report_to_cluster(Arc::clone(&self.manager), name.clone(), sizes));
         let (run_dir, sizes) = (self.run_dir().to_owned(), running.watch_sizes());
         super::multi_copy::forward_views(self, &running, sizes.clone());
-        tokio::spawn(super::local_devices::grow_on_resize(run_dir, Arc::downgrade(&running), sizes));
+        spawn(super::local_devices::grow_on_resize(run_dir, Arc::downgrade(&running), sizes));
         self.running().insert(name, Arc::clone(&running));
         self.snapshots.resource_started.notify_one();
         Ok(running)

@@ -17,6 +17,7 @@ use crate::control::refusal::StateRefusal;
 use crate::control::split_brain::size;
 use crate::control::status::{PeerVolumeStatus, ResourceStatus};
 use crate::control::{Options, Request, Response, Verb};
+use crate::io::task::spawn;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::units::SECTOR_BYTES;
 use crate::replica::event::Command;
@@ -111,7 +112,7 @@ where
     let mut parts = Vec::new();
     for name in names {
         let (part, lines) = out.part(format!("{verb} {name}"));
-        let task = AbortOnDrop(tokio::spawn(run_locked(Arc::clone(node), name.clone(), part)));
+        let task = AbortOnDrop(spawn(run_locked(Arc::clone(node), name.clone(), part)));
         parts.push((name, lines, task));
     }
     let mut errors = Vec::new();
@@ -411,7 +412,7 @@ pub(super) async fn bring_down(node: &Node, name: &str, out: &ReplySink) -> Resu
 pub(super) async fn run_uncancellable(
     work: impl Future<Output = Result<(), RequestError>> + Send + 'static,
 ) -> Result<(), RequestError> {
-    tokio::spawn(work).await.unwrap_or(Err(RequestError::Interrupted))
+    spawn(work).await.unwrap_or(Err(RequestError::Interrupted))
 }
 
 /// Checks that the configuration defines the resource for this node. If so, `down` succeeds although it is not up.

@@ -23,6 +23,7 @@ use crate::control::Verb;
 use crate::control::replacement::HANDOVER_FILE;
 use crate::engine::{Predecessor, ResumeFile, ResumeSpec};
 use crate::io::clock;
+use crate::io::task::boxed;
 use crate::manager::agents::{KernelDevice, fail_devices, local_devices};
 use crate::model::time::Instant;
 use crate::replica::ResumeRefusal;
@@ -193,7 +194,7 @@ pub(super) async fn run(node: Arc<Node>, takeover: Takeover) {
     node.resumptions.take_for_manager();
     let mut tasks = tokio::task::JoinSet::new();
     for resource in takeover.resources {
-        tasks.spawn(take_over(Arc::clone(&node), resource, takeover.is_planned));
+        tasks.spawn(boxed(take_over(Arc::clone(&node), resource, takeover.is_planned)));
     }
     tasks.join_all().await;
     if let Some(manager) = node.try_manager().filter(|_| node.resumptions.is_running()) {

@@ -34,6 +34,7 @@ use super::trial::TrialAdjust;
 use super::{adjust, cluster, operate};
 use crate::config::Peer;
 use crate::control::{Request, Response, Verb};
+use crate::io::task::spawn;
 use crate::manager::ROLLOUT;
 use crate::manager::consensus::{Consensus, MemberCall};
 
@@ -220,7 +221,7 @@ impl ActiveRollouts {
             (None, RolloutPhase::Prepare) => {
                 let (sender, phases) = mpsc::channel(PHASES_WAITING_MAX);
                 active_rollouts.insert(phase_request.resource.clone(), ActiveRollout { id, phases: sender });
-                tokio::spawn(Participant { node, phase_request, phases, pending_call: Some(call) }.run());
+                spawn(Participant { node, phase_request, phases, pending_call: Some(call) }.run());
             }
             (None, _) => call.refuse("the node has restarted, or has already decided on its own"),
         }

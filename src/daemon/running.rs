@@ -20,6 +20,7 @@ use crate::engine::specification::Extensions;
 use crate::engine::{
     CopyRequest, EngineError, PeerAddresses, PeerSpec, ReplyCallback, ResourceHandle, ResourceSpec, SnapshotRequest,
 };
+use crate::io::task::spawn_blocking;
 use crate::model::ids::{CheckpointId, CommandId};
 use crate::replica::digests::Digests;
 use crate::replica::event::{Command, Event};
@@ -70,7 +71,7 @@ impl RunningResource {
     ) -> Result<Self, RequestError> {
         let (name, state_dir) = (resource.name.clone(), spec.state_dir.clone());
         let is_multi_copy = extensions.multi_copy.is_some();
-        let spawned = tokio::task::spawn_blocking(move || ResourceHandle::spawn_extended(spec, extensions)).await;
+        let spawned = spawn_blocking(move || ResourceHandle::spawn_extended(spec, extensions)).await;
         let handle = spawned.map_err(|_| EngineError::NotRunning)??;
         tracing::info!(resource = %name, "up");
         let configured = Mutex::new(Configured { sent: resource.clone(), used: resource, overrides: Vec::new() });
@@ -228,7 +229,7 @@ impl RunningResource {
         if let Some(state_dir) = self.state_dir.clone() {
             let resource = self.resource();
             let (minor, id) = (resource.volumes[volume].minor, resource.me.node_id);
-            let _ = tokio::task::spawn_blocking(move || node_ids::record(&state_dir, minor, id)).await;
+            let _ = spawn_blocking(move || node_ids::record(&state_dir, minor, id)).await;
         }
         attach::wait_for_handshake(self, volume).await
     }

@@ -25,6 +25,7 @@ use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
 use crate::control::{Request, Response, Verb};
 use crate::io::process::{self, Command, Exit};
+use crate::io::task::boxed;
 use crate::io::{clock, date};
 use crate::manager::Manager;
 
@@ -128,7 +129,7 @@ pub(super) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
                 let key = (volume.clone(), job);
                 if !running.values().any(|other| *other == key) {
                     let task = run_and_record(node.clone(), manager.clone(), volume, job, schedule);
-                    running.insert(tasks.spawn(task).id(), key);
+                    running.insert(tasks.spawn(boxed(task)).id(), key);
                 }
             }
             sleep = claim_next_job(&current, &state).await;

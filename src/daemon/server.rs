@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use super::node::Node;
 use super::verbs;
 use crate::control::{LINE_BYTES_MAX, Request, Response, decode_request, encode};
+use crate::io::task::spawn;
 
 /// The number of output lines that are buffered for a client before the verb blocks.
 const LINES_MAX: usize = 64;
@@ -80,7 +81,7 @@ pub(super) async fn serve(node: Arc<Node>, listener: OwnedFd) -> std::io::Result
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                tokio::spawn(serve_connection(Arc::clone(&node), stream));
+                spawn(serve_connection(Arc::clone(&node), stream));
             }
             Err(error) => {
                 tracing::warn!("cannot accept on the admin socket: {error}");

@@ -32,6 +32,7 @@ use super::server;
 use super::telemetry;
 use crate::control::replacement::HANDOVER_FILE;
 use crate::engine::shared_port::SharedPort;
+use crate::io::task::{boxed, spawn};
 use crate::io::{backend, descriptor_limit, listeners, unix};
 use crate::model::text::printable;
 
@@ -187,7 +188,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     let node = Arc::new(node);
     if let Some(port) = shared_port {
         let (tls, node) = (node.certificates.nbd(node.arguments()), Arc::clone(&node));
-        runtime.spawn(port.serve(tls, Arc::new(move || node.export_sources())));
+        runtime.spawn(boxed(port.serve(tls, Arc::new(move || node.export_sources()))));
     }
     if !node.arguments().arbiter
         && let Err(problem) = node.config(None).and_then(|config| node.configured(&config))
@@ -207,22 +208,22 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     let takeover = super::resume::prepare(&node).await;
     let http_server = HttpServer::open(&node).await?;
     nbd_ports::reserve(&node).await;
-    tokio::spawn(telemetry::export(Arc::clone(&node)));
+    spawn(telemetry::export(Arc::clone(&node)));
     super::open_ports::warnings(&node).iter().for_each(|warning| tracing::warn!("{warning}"));
-    tokio::spawn(super::storage_reports::publish(Arc::clone(&node)));
-    tokio::spawn(feed_systemd_watchdog());
+    spawn(super::storage_reports::publish(Arc::clone(&node)));
+    spawn(feed_systemd_watchdog());
     let _device_socket = devices::listen(Arc::clone(&node))?;
-    let server = tokio::spawn(server::serve(Arc::clone(&node), listener));
+    let server = spawn(server::serve(Arc::clone(&node), listener));
     if let Err(error) = member::start_supervised(&node).await {
         tracing::error!("this node cannot join its cluster: {error}");
     }
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     // A planned replacement keeps the resources that were up, and no others.
     let is_up_wanted = is_up_wanted && !takeover.is_planned;
-    tokio::spawn(super::resume::run(Arc::clone(&node), takeover));
+    spawn(super::resume::run(Arc::clone(&node), takeover));
     if is_up_wanted {
         // Use a separate task, so that a hung disk cannot block a shutdown request.
-        tokio::spawn(up_all(Arc::clone(&node)));
+        spawn(up_all(Arc::clone(&node)));
     }
     loop {
         tokio::select! {

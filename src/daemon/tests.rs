@@ -19,6 +19,7 @@ use crate::control::status::ResourceStatus;
 use crate::control::{Request, Response, Verb, encode};
 use crate::engine::offline::{MetadataLocation, NewMetadata, create_md};
 use crate::io::block_file::{BlockFile, Mode};
+use crate::io::task::spawn;
 use crate::metadata::layout::{Format, Placement};
 
 const DISK_BYTES: u64 = 16 << 20;
@@ -224,7 +225,7 @@ async fn half_closed_client_gets_its_reply_and_closed_client_is_dropped() {
     fixture.ok(Verb::Up, "data").await;
     let run = async |timeout_ms| {
         let (mut client, stream) = UnixStream::pair().unwrap();
-        let connection = tokio::spawn(server::serve_connection(Arc::clone(&fixture.node), stream));
+        let connection = spawn(server::serve_connection(Arc::clone(&fixture.node), stream));
         let mut request = Request::new(Verb::WaitConnect, Some("data"));
         request.options.timeout_ms = timeout_ms;
         client.write_all(&encode(&request)).await.unwrap();

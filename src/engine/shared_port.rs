@@ -29,6 +29,7 @@ use super::nbd::access::NbdTls;
 use super::nbd::client::NEGOTIATION_TIMEOUT;
 use super::nbd::server::RESERVED_PERCENT;
 use crate::io::descriptor_limit::percent_in_use;
+use crate::io::task::spawn;
 use crate::io::tcp::{self, StreamOptions};
 use crate::nbd::terms::Suffix;
 use crate::nbd::wire::{OptionHeader, OptionKind};
@@ -106,7 +107,7 @@ impl SharedPort {
                 oldest.abort();
             }
             let client = timeout(NEGOTIATION_TIMEOUT, negotiate(stream, tls.clone(), Arc::clone(&sources)));
-            negotiating.push_back(tokio::spawn(async move {
+            negotiating.push_back(spawn(async move {
                 if let Err(error) = client.await.unwrap_or_else(|late| Err(late.into())) {
                     tracing::debug!(%from, %error, "a client of the shared NBD port opened no export");
                 }

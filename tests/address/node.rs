@@ -23,6 +23,7 @@ use nix::unistd::Pid;
 use shimai::cluster::address::Lease;
 use shimai::cluster::address::monitor::OcfResult;
 use shimai::cluster::address::parameters::VipParameters;
+use shimai::io::task::spawn;
 use shimai::io::{clock, tcp};
 use shimai::manager::address::Addresses;
 use tokio::task::JoinHandle;
@@ -144,7 +145,7 @@ async fn handle_command(line: &str, addresses: &Addresses, renewals: &mut BTreeM
             addresses.start(service, &parameters, Lease::Permanent).await
         }
         (["start", service, "lease", ..], Ok(parameters)) => {
-            renewals.insert((*service).to_owned(), tokio::spawn(renew(addresses.clone(), (*service).to_owned())));
+            renewals.insert((*service).to_owned(), spawn(renew(addresses.clone(), (*service).to_owned())));
             addresses.start(service, &parameters, Lease::Until(clock::now() + LEASE)).await
         }
         (["monitor", service, ..], Ok(parameters)) => addresses.monitor(service, &parameters).await,

@@ -47,6 +47,7 @@ pub mod raw_socket;
 pub mod reflink;
 pub mod ring;
 pub mod store_identity;
+pub mod task;
 pub mod tcp;
 pub mod terminal;
 pub mod ublk;

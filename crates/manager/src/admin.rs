@@ -30,6 +30,7 @@ use shimai_cluster::report::status_text;
 use shimai_cluster::report::timeline::TimelineEvent;
 use shimai_cluster::state::{Entry, Refusal, Revision};
 use shimai_io::clock;
+use shimai_io::task::{spawn, spawn_blocking};
 
 /// The maximum number of attempts to apply a command against concurrent changes.
 const ATTEMPTS_MAX: u32 = 10;
@@ -266,14 +267,14 @@ impl Manager {
             AdminOperation::Restart { service, node } => {
                 // Spawn it, so that a client's disconnect cannot leave the service stopped.
                 let restart = Arc::clone(self).restart(service, node, by.to_owned(), Arc::clone(progress));
-                text_outcome(tokio::spawn(restart).await.unwrap_or_else(|_| Err(AdminError::Busy))?)
+                text_outcome(spawn(restart).await.unwrap_or_else(|_| Err(AdminError::Busy))?)
             }
             AdminOperation::Fence { node, stays_off } => text_outcome(self.fence(node, stays_off, by, progress).await?),
             AdminOperation::Confirm { node } => text_outcome(self.confirm(node, by).await?),
             AdminOperation::FencingHistory { node } => text_outcome(self.fencing_history(node.as_deref()).await),
             AdminOperation::Devices => text_outcome(self.fencing_devices().await),
             AdminOperation::Prepare { disk, nodes, is_forced } => text_outcome(
-                tokio::task::spawn_blocking(move || prepare_pill_disk(&disk, &nodes, is_forced))
+                spawn_blocking(move || prepare_pill_disk(&disk, &nodes, is_forced))
                     .await
                     .unwrap_or(Err(AdminError::Busy))?,
             ),

@@ -10,6 +10,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::program::{self, Program, ProgramExit};
 use shimai_cluster::alert::AlertCall;
+use shimai_io::task::spawn;
 
 /// The maximum number of concurrent alert programs, so that a hung one does not block the others.
 const RUNNING_MAX: usize = 16;
@@ -30,7 +31,7 @@ impl Alerts {
     /// Starts the alert task on the current runtime.
     pub(super) fn start() -> Self {
         let (calls, waiting) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(serve(waiting));
+        spawn(serve(waiting));
         Self { calls }
     }
 
@@ -47,7 +48,7 @@ async fn serve(mut waiting: mpsc::Receiver<AlertCall>) {
     let slots = Arc::new(Semaphore::new(RUNNING_MAX));
     while let Some(call) = waiting.recv().await {
         let slot = Arc::clone(&slots).acquire_owned().await.expect("the semaphore is never closed");
-        tokio::spawn(async move {
+        spawn(async move {
             run(call).await;
             drop(slot);
         });

@@ -60,6 +60,7 @@ use shimai_cluster::quorum::TiebreakerState;
 use shimai_cluster::report::isolation::LocalResults;
 use shimai_cluster::state::ClusterState;
 use shimai_io::priority_thread::PriorityThread;
+use shimai_io::task::boxed;
 use shimai_model::copies::{CopyReport, GrantView};
 pub use volumes::DEFINITION_REQUEST;
 
@@ -149,11 +150,11 @@ impl Manager {
         Box::pin(async move {
             let Settings { folder: dir, listen, patience: raft_timing, timing, host } = settings;
             let thread = PriorityThread::start("consensus").map_err(StartError::Thread)?;
-            let started = thread.runtime().spawn(Consensus::start(consensus::Settings {
+            let started = thread.runtime().spawn(boxed(Consensus::start(consensus::Settings {
                 folder: dir,
                 listen,
                 timing: raft_timing,
-            }));
+            })));
             let (consensus, calls) = started.await.map_err(|error| StartError::Thread(error.into()))??;
             let entries = consensus.entries();
             let (fencing, reports) = FencingService::start(FenceAgents::of_member(&consensus));

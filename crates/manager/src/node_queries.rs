@@ -25,6 +25,7 @@ use shimai_cluster::configuration::Configuration;
 use shimai_cluster::effective;
 use shimai_cluster::state::MemberKind;
 use shimai_io::clock;
+use shimai_io::task::spawn;
 
 /// The timeout for a node's reply, slightly longer than its own timeout for agent metadata.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(35);
@@ -42,7 +43,7 @@ enum MachineQuery {
 /// Handles a member's query in a separate task.
 pub(super) fn handle_query(call: MemberCall, host: &Arc<AgentHost>, devices: &FenceAgents) {
     let (host, devices) = (Arc::clone(host), devices.clone());
-    tokio::spawn(async move {
+    spawn(async move {
         match message::decode(&call.body) {
             Ok(MachineQuery::Agents) => call.answer(message::encode(&host.installed())),
             Ok(MachineQuery::Describe(agent)) => call.answer(message::encode(&describe(&host, &devices, &agent).await)),

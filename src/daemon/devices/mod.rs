@@ -33,6 +33,7 @@ pub(super) use self::requests::listen;
 use super::node::Node;
 use super::running::RunningResource;
 use crate::io::random::random_u64;
+use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::agents::{FrontEnd, KernelDevice, fail_device, flush_device, start_device_timeout};
 use crate::manager::program::run_line;
 
@@ -100,7 +101,7 @@ impl Devices {
         let (release, mut released) = watch::channel(false);
         self.served().insert(device.token, release);
         let is_kept = Arc::clone(&self.is_kept);
-        tokio::spawn(async move {
+        spawn(async move {
             let (resource, path) = (device.target.resource.clone(), device.path());
             tokio::select! {
                 Ok(()) = released.changed() => tracing::info!(resource, "removing the block device {}", path.display()),
@@ -236,5 +237,5 @@ async fn configure_queue(device: &KernelDevice, settings: &[(&str, &str)]) {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await?
+    spawn_blocking(work).await?
 }

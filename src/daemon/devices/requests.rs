@@ -12,6 +12,7 @@ use super::choice::Drivers;
 use super::{Connection, STEP_TIMEOUT, blocking, ensure_timeout_process, nbd, ublk};
 use crate::daemon::node::Node;
 use crate::io::backend::Backend;
+use crate::io::task::spawn;
 use crate::io::unix;
 use crate::manager::agents::{
     DEVICE_SOCKET, DeviceReply, DeviceRequest, DeviceTarget, FrontEnd, KernelDevice, describe_export,
@@ -37,10 +38,10 @@ pub(in crate::daemon) fn listen(node: Arc<Node>) -> anyhow::Result<SocketFile> {
     let listener = std::os::unix::net::UnixListener::from(unix::listener(&path)?);
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
-    tokio::spawn(async move {
+    spawn(async move {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => drop(tokio::spawn(serve(Arc::clone(&node), stream))),
+                Ok((stream, _)) => drop(spawn(serve(Arc::clone(&node), stream))),
                 Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
             }
         }

@@ -33,6 +33,7 @@ use tokio_rustls::TlsAcceptor;
 use self::access::HttpUsers;
 use super::node::Node;
 use super::{accept_loop, certificates, collector};
+use crate::io::task::spawn;
 use crate::watch::check::agent_line;
 
 /// The timeout for the TLS handshake, and for the headers of each request.
@@ -87,11 +88,11 @@ impl HttpServer {
         };
         if let Some(address) = node.arguments().http_listen {
             let (http_server, listener) = (Arc::clone(&http_server), bind(address, "--http-listen").await?);
-            tokio::spawn(accept_loop::serve(listener, move |stream| Arc::clone(&http_server).serve_connection(stream)));
+            spawn(accept_loop::serve(listener, move |stream| Arc::clone(&http_server).serve_connection(stream)));
         }
         if let Some(address) = node.arguments().agent_listen {
             let (node, listener) = (Arc::clone(node), bind(address, "--agent-listen").await?);
-            tokio::spawn(accept_loop::serve(listener, move |stream| serve_agent_check(Arc::clone(&node), stream)));
+            spawn(accept_loop::serve(listener, move |stream| serve_agent_check(Arc::clone(&node), stream)));
         }
         Ok(http_server)
     }

@@ -17,6 +17,7 @@ use crate::control::{Request, Verb};
 use crate::daemon::collector::{REPORT_CACHE_TIME, copies, report};
 use crate::daemon::server::ReplySink;
 use crate::daemon::{storage_status, verbs};
+use crate::io::task::spawn;
 use crate::watch::check::{Check, CheckScope, failure_reason, lag_bytes};
 use crate::watch::metrics;
 
@@ -144,7 +145,7 @@ fn events(server: &HttpServer) -> Result<Response, HttpError> {
         (Code::SERVICE_UNAVAILABLE, "too many clients are following the events; try again later".into())
     })?;
     let (node, (sender, lines)) = (Arc::clone(&server.node), mpsc::channel(1));
-    tokio::spawn(async move {
+    spawn(async move {
         let (mut request, out) = (Request::new(Verb::Events, None), ReplySink::new(sender.clone(), "events"));
         request.options.json = true;
         tokio::select! {

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use tokio::sync::mpsc;
-use tokio::task::{spawn, spawn_blocking};
 
 use crate::cluster::catalog::CATALOG_LEVEL;
 use crate::daemon::member_calls::reply;
@@ -14,6 +13,7 @@ use crate::daemon::node::Node;
 use crate::daemon::rollout::{ActiveRollouts, PhaseRequest};
 use crate::daemon::storage_commands::{adopt, probe, users};
 use crate::daemon::{multi_copy, nbd_ports, pools, schedules, snapshots, volume_definitions};
+use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::consensus::MemberCall;
 use crate::manager::{CATALOG_LEVEL_REQUEST, DEFINITION_REQUEST};
 
@@ -73,24 +73,32 @@ pub(super) async fn serve(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<M
 fn dispatch(node: Arc<Node>, request: Request, call: MemberCall, rollouts: &mut ActiveRollouts) {
     use Request as R;
     match request {
-        R::CatalogLevel => return reply(call, Ok(CATALOG_LEVEL)),
-        R::Snapshot(question) => return snapshots::serve_call(node, question, call),
-        R::Rollout(phase) => return rollouts.serve_call(node, phase, call),
-        R::NbdPorts => spawn(async move { nbd_ports::send_table(&node, call).await }),
-        R::Definition(name) => spawn_blocking(move || call.answer(volume_definitions::reply(&node, &name))),
-        R::PoolUsage(pool) => spawn_blocking(move || reply(call, pools::measure(&node, &pool))),
-        R::PoolSetup(setup) => spawn_blocking(move || reply(call, setup.carry_out(&node))),
-        R::BackupDirectory(path) => spawn_blocking(move || reply(call, schedules::check_directory(&path))),
-        R::CopyStatus(name) => spawn(async move {
+        R::CatalogLevel => reply(call, Ok(CATALOG_LEVEL)),
+        R::Snapshot(question) => snapshots::serve_call(node, question, call),
+        R::Rollout(phase) => rollouts.serve_call(node, phase, call),
+        R::NbdPorts => in_task(async move { nbd_ports::send_table(&node, call).await }),
+        R::Definition(name) => on_thread(move || call.answer(volume_definitions::reply(&node, &name))),
+        R::PoolUsage(pool) => on_thread(move || reply(call, pools::measure(&node, &pool))),
+        R::PoolSetup(setup) => on_thread(move || reply(call, setup.carry_out(&node))),
+        R::BackupDirectory(path) => on_thread(move || reply(call, schedules::check_directory(&path))),
+        R::CopyStatus(name) => in_task(async move {
             reply(call, multi_copy::local_copy_status(&node, &name).await.map_err(|error| error.to_string()));
         }),
-        R::VolumeStatus(name) => spawn(async move { reply(call, Ok(probe::local_status(&node, &name).await)) }),
+        R::VolumeStatus(name) => in_task(async move { reply(call, Ok(probe::local_status(&node, &name).await)) }),
         R::VolumeUsers(name) => {
-            spawn(async move { reply(call, users::local(&node, &name).await.map_err(|error| error.message)) })
+            in_task(async move { reply(call, users::local(&node, &name).await.map_err(|error| error.message)) })
         }
-        R::VolumeHost(needs) => spawn(async move { reply(call, probe::local_host(node, needs).await) }),
-        R::VolumeAdopt(name) => spawn(async move { reply(call, adopt::local_copy(&node, &name).await) }),
-    };
+        R::VolumeHost(needs) => in_task(async move { reply(call, probe::local_host(node, needs).await) }),
+        R::VolumeAdopt(name) => in_task(async move { reply(call, adopt::local_copy(&node, &name).await) }),
+    }
+}
+
+fn in_task(handler: impl Future<Output = ()> + Send + 'static) {
+    spawn(handler);
+}
+
+fn on_thread(handler: impl FnOnce() + Send + 'static) {
+    spawn_blocking(handler);
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use crate::daemon::node::Node;
 use crate::daemon::running::RunningResource;
 use crate::engine::CopyRequest;
+use crate::io::task::spawn;
 use crate::model::copies::GrantView;
 
 /// The delay before a view is sent again to a full mailbox.
@@ -21,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 pub(in crate::daemon) fn forward_views(node: &Node, running: &Arc<RunningResource>, alive: watch::Receiver<()>) {
     let is_managed = running.is_multi_copy() && node.has_grants(running.name()).is_some();
     if let Some(manager) = node.copy_manager.get().upgrade().filter(|_| is_managed) {
-        tokio::spawn(forward(manager.grant_views(), Arc::downgrade(running), node.name().to_owned(), alive));
+        spawn(forward(manager.grant_views(), Arc::downgrade(running), node.name().to_owned(), alive));
     }
 }
 

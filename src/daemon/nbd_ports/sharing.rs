@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 
 use super::{PortTable, REQUEST_TIMEOUT, TABLE_REQUEST, update};
 use crate::daemon::node::Node;
+use crate::io::task::boxed;
 use crate::manager::consensus::CallError;
 use crate::manager::{Manager, ROLLOUT};
 
@@ -53,7 +54,7 @@ async fn exchange(
     let mut calls = JoinSet::new();
     for member in members.iter().filter(|member| *member != node.name() && delivered.get(*member) != Some(&own)) {
         let (consensus, member, body) = (consensus.clone(), member.clone(), body.clone());
-        calls.spawn(async move { (consensus.call(&member, ROLLOUT, body, REQUEST_TIMEOUT).await, member) });
+        calls.spawn(boxed(async move { (consensus.call(&member, ROLLOUT, body, REQUEST_TIMEOUT).await, member) }));
     }
     let mut is_complete = true;
     while let Some(Ok((reply, member))) = calls.join_next().await {

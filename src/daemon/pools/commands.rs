@@ -16,6 +16,7 @@ use crate::daemon::node::Node;
 use crate::daemon::server::ReplySink;
 use crate::daemon::{cluster, member_calls};
 use crate::io::device_stack;
+use crate::io::task::spawn;
 use crate::manager::Manager;
 
 /// The topic of the member call that carries a [`SetupRequest`].
@@ -99,7 +100,7 @@ pub(in crate::daemon) async fn perform(
 ) -> Result<(), RequestError> {
     let manager = cluster::manager(node).await?;
     // The task continues if the client disconnects, so that no pool is left half set up.
-    let task = tokio::spawn(async move {
+    let task = spawn(async move {
         match command {
             PoolCommand::Create { name, kind, nodes } => create(&manager, &name, kind, &nodes).await,
             PoolCommand::Delete { name } => delete(&manager, &name).await,

@@ -12,6 +12,7 @@ use crate::cluster::catalog::{Catalog, DEFAULT_POOL, PoolUsage};
 use crate::daemon::member_calls;
 use crate::daemon::node::Node;
 use crate::io::clock;
+use crate::io::task::spawn_blocking;
 use crate::manager::Manager;
 use crate::model::time::Instant;
 
@@ -43,9 +44,7 @@ impl UsageCache {
             cache.entry((*pool).to_owned()).or_insert_with(|| {
                 let ((sender, measurement), storage) =
                     (watch::channel(None), PoolStorage::open(state_dir, catalog, pool));
-                tokio::task::spawn_blocking(move || {
-                    sender.send(Some(storage.and_then(|it| it.passive_usage()))).is_ok()
-                });
+                spawn_blocking(move || sender.send(Some(storage.and_then(|it| it.passive_usage()))).is_ok());
                 (now, measurement)
             });
         }

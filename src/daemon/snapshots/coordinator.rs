@@ -18,6 +18,7 @@ use crate::daemon::member_calls;
 use crate::daemon::node::Node;
 use crate::daemon::running::RunningResource;
 use crate::engine::SnapshotRequest;
+use crate::io::task::boxed;
 use crate::manager::Manager;
 use crate::manager::agents::MountedFileSystem;
 use crate::model::state::{ConnectionState, DiskState, Role};
@@ -48,7 +49,7 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
         let Some(node) = node.upgrade() else { return };
         for (volume, id) in requested(&state, node.name()) {
             if active.insert(id) {
-                tasks.spawn(Coordinator { node: Arc::clone(&node), manager: manager.clone(), volume, id }.run());
+                tasks.spawn(boxed(Coordinator { node: Arc::clone(&node), manager: manager.clone(), volume, id }.run()));
             }
         }
         tokio::select! {
@@ -196,7 +197,9 @@ impl Coordinator {
         let mut calls = JoinSet::new();
         for (node, disk) in parts {
             let (manager, node, question) = (self.manager.clone(), node.clone(), question(*disk));
-            calls.spawn(async move { ask(&manager, &node, &question, limit).await.err().map(|reason| (node, reason)) });
+            calls.spawn(boxed(async move {
+                ask(&manager, &node, &question, limit).await.err().map(|reason| (node, reason))
+            }));
         }
         calls.join_all().await.into_iter().flatten().collect()
     }

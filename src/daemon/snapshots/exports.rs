@@ -12,6 +12,7 @@ use crate::daemon::node::Node;
 use crate::daemon::pools::PoolStorage;
 use crate::daemon::running::RunningResource;
 use crate::engine::{SnapshotExport, SnapshotRequest};
+use crate::io::task::spawn;
 use crate::manager::Manager;
 
 /// Updates the exports after each change of the catalog and each start of a resource, until the manager ends.
@@ -29,7 +30,7 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
             if disks != before.unwrap_or_default() {
                 let (node, name) = (Arc::clone(&node), name.clone());
                 // It fails only if the resource or the manager has stopped.
-                tokio::spawn(async move { update(&node, &name, version).await });
+                spawn(async move { update(&node, &name, version).await });
             }
             exported.insert(name, (running, disks));
         }

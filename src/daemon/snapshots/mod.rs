@@ -31,6 +31,7 @@ use super::node::Node;
 use crate::cluster::catalog::{self, DiskId, Edit};
 use crate::cluster::state::ClusterState;
 use crate::engine::ReplyCallback;
+use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 
@@ -111,12 +112,12 @@ pub(super) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
 /// Handles another member's question about a snapshot.
 pub(super) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) {
     match question {
-        Question::Prepare { volume, disk, version } => _ = tokio::spawn(part::build(node, volume, disk, version, call)),
+        Question::Prepare { volume, disk, version } => _ = spawn(part::build(node, volume, disk, version, call)),
         Question::Capture { disk } => part::capture(&node, disk, call),
         Question::Progress { disk } => member_calls::reply(call, Ok(part::copied_bytes(&node, disk))),
         Question::Read { volume, disk, offset } => transfer::serve(node, volume, disk, offset, call),
         Question::Export { volume, version } => {
-            tokio::spawn(async move { member_calls::reply(call, exports::update(&node, &volume, version).await) });
+            spawn(async move { member_calls::reply(call, exports::update(&node, &volume, version).await) });
         }
     }
 }
@@ -190,7 +191,7 @@ fn engine_reply() -> (ReplyCallback, impl Future<Output = Result<(), String>> + 
 fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> impl Future<Output = Result<T, String>> + Send {
-    let task = tokio::task::spawn_blocking(work);
+    let task = spawn_blocking(work);
     async move { task.await.map_err(|error| error.to_string())? }
 }
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::lock;
@@ -17,6 +17,7 @@ use super::transfer::{Transfer, TransferError, pool_of};
 use crate::cluster::catalog::{self, Disk, DiskId, Edit, PartChange, PartPresence, Snapshot, Volume};
 use crate::cluster::state::ClusterState;
 use crate::daemon::node::Node;
+use crate::io::task::{boxed, spawn_blocking};
 use crate::manager::Manager;
 
 /// How often a node looks for its parts while their volume does not change.
@@ -41,7 +42,9 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
             let waker = known.remove(name).filter(|waker| !waker.is_closed()).unwrap_or_else(|| {
                 let (waker, woken) = watch::channel(());
                 let (node, manager) = (Arc::clone(&node), manager.clone());
-                tasks.spawn(PartsTask { node, manager, name: name.clone(), attempts: BTreeMap::new() }.run(woken));
+                tasks.spawn(boxed(
+                    PartsTask { node, manager, name: name.clone(), attempts: BTreeMap::new() }.run(woken),
+                ));
                 waker
             });
             if has_changed(&previous, &state, name) {

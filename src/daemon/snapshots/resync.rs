@@ -12,6 +12,7 @@ use crate::daemon::error::RequestError;
 use crate::daemon::node::Node;
 use crate::daemon::pools::PoolStorage;
 use crate::io::random::random_u64;
+use crate::io::task::spawn;
 use crate::manager::Manager;
 
 /// Runs the command. It does nothing outside a cluster, where no snapshot can be recorded.
@@ -23,7 +24,7 @@ pub(in crate::daemon) async fn perform_resync_handler(
     let Some(manager) = node.try_manager() else { return Ok(()) };
     let node = Arc::clone(node);
     // A recorded part must be finished even if the handler is killed.
-    let task = tokio::spawn(async move {
+    let task = spawn(async move {
         if has_finished {
             lock(&node.snapshots.resync_problems).remove(&volume);
             let ended = manager.consensus().latest();

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 use tokio::sync::mpsc;
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::task::JoinError;
 
 use super::chunk::{Chunk, ChunkWriter, InitialContents};
 use super::part::{BusyMark, DISK_UNIT_BYTES};
@@ -25,6 +25,7 @@ use crate::cluster::state::ClusterState;
 use crate::daemon::crash_point::crash_point;
 use crate::daemon::node::Node;
 use crate::daemon::pools::{Contents, PoolStorage};
+use crate::io::task::spawn_blocking;
 use crate::manager::consensus::{CallError, DataConnection, MemberCall};
 use crate::manager::{Manager, ROLLOUT};
 

@@ -16,6 +16,7 @@ use crate::cluster::state::{ClusterState, MemberKind};
 use crate::config::Resource;
 use crate::daemon::node::Node;
 use crate::daemon::{devices, member_calls, pools, volumes};
+use crate::io::task::{boxed, spawn_blocking};
 use crate::manager::Manager;
 use crate::model::state::{ConnectionState, Role};
 
@@ -170,7 +171,7 @@ pub(super) async fn offers(
     {
         let pool = pool_on(node).filter(|pool| state.catalog().has_pool_on(pool, node));
         let (manager, node, needs) = (Arc::clone(manager), node.clone(), needs.cloned());
-        calls.spawn(async move { (offer(&manager, &node, needs, pool).await, node) });
+        calls.spawn(boxed(async move { (offer(&manager, &node, needs, pool).await, node) }));
     }
     calls.join_all().await.into_iter().map(|(offer, node)| (node, offer)).collect()
 }
@@ -201,7 +202,7 @@ async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option
 /// Inspects this node for a new volume.
 pub(in crate::daemon) async fn local_host(node: Arc<Node>, needs: Needs) -> Result<Host, String> {
     let uses_fuse = if needs.fs.is_some() { devices::would_use_fuse(&node).await } else { Ok(false) };
-    tokio::task::spawn_blocking(move || inspect_host(&node, &needs, uses_fuse)).await.map_err(|error| error.to_string())
+    spawn_blocking(move || inspect_host(&node, &needs, uses_fuse)).await.map_err(|error| error.to_string())
 }
 
 fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, String>) -> Host {

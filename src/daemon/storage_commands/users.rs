@@ -16,6 +16,7 @@ use crate::daemon::member_calls;
 use crate::daemon::node::Node;
 use crate::daemon::volumes::clients;
 use crate::engine::ClientIdentity;
+use crate::io::task::{boxed, spawn};
 use crate::manager::agents::volume_users;
 use crate::manager::{Device, Manager};
 use crate::watch::storage_view::{UserKind, UserView};
@@ -66,7 +67,7 @@ pub(in crate::daemon) async fn local(node: &Arc<Node>, name: &str) -> Result<Loc
     if let Some(manager) = node.try_manager() {
         let (own, recorder) = (Arc::clone(node), Arc::clone(&manager));
         // After a failure, a client that has left is still listed.
-        let _ = timeout(LOG_TIMEOUT, tokio::spawn(async move { clients::record(&own, &recorder).await })).await;
+        let _ = timeout(LOG_TIMEOUT, spawn(async move { clients::record(&own, &recorder).await })).await;
         let state = manager.consensus().latest();
         users.catalog_version = Some(state.catalog().version);
         // The device for mkfs is the cluster's own.
@@ -136,10 +137,10 @@ async fn ask_hosts(manager: &Arc<Manager>, name: &str) -> Vec<(String, Result<Lo
     let Some(volume) = state.catalog().volumes.get(name) else { return Vec::new() };
     for (host, _) in volume.hosts().filter(|(host, _)| catalog::is_online(&state, host)) {
         let (manager, host, name) = (Arc::clone(manager), host.clone(), name.to_owned());
-        calls.spawn(async move {
+        calls.spawn(boxed(async move {
             let reply = member_calls::ask::<_, LocalUsers>(&manager, &host, TOPIC, &name, CALL_TIMEOUT).await;
             (host, reply.map_err(|error| CatalogError::new(error.to_string())))
-        });
+        }));
     }
     let replies = calls.join_all().await;
     let version = replies.iter().filter_map(|(_, reply)| reply.as_ref().ok()?.catalog_version).max().unwrap_or(0);

@@ -22,6 +22,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::node::Node;
 use super::resource_locks::ResourceLocks;
 use crate::cluster::catalog::DiskId;
+use crate::io::task::spawn_blocking;
 
 pub(super) use files::{defined_names, definition_path, stopped_for};
 pub(super) use reconciler::run;
@@ -56,6 +57,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Runs work that blocks on a thread of its own.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
-    let result = tokio::task::spawn_blocking(work).await;
+    let result = spawn_blocking(work).await;
     result.unwrap_or_else(|_| Err(super::error::RequestError::Interrupted.to_string()))
 }

@@ -17,6 +17,7 @@ use crate::cluster::history::Report;
 use crate::cluster::state::{ClusterState, Entry};
 use crate::daemon::crash_point::crash_point;
 use crate::daemon::node::Node;
+use crate::io::task::boxed;
 use crate::manager::Manager;
 
 /// The first pause before unfinished work is tried again. Most of it waits for a start or a stop that takes milliseconds.
@@ -40,7 +41,7 @@ pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
             if wakers.get(&name).is_none_or(|waker| waker.send(()).is_err()) {
                 let (waker, woken) = watch::channel(());
                 wakers.insert(name.clone(), waker);
-                tasks.spawn(task(name).run(woken));
+                tasks.spawn(boxed(task(name).run(woken)));
             }
         }
         previous = state;
@@ -49,7 +50,7 @@ pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
             result = quorum.changed() => if result.is_err() { return },
             Some(Ok((name, woken))) = tasks.join_next() => {
                 if woken.has_changed().unwrap_or(false) {
-                    tasks.spawn(task(name).run(woken));
+                    tasks.spawn(boxed(task(name).run(woken)));
                 } else {
                     wakers.remove(&name);
                 }

@@ -10,6 +10,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use tokio_uring::buf::{IoBuf, IoBufMut};
 
 use crate::buffer::AlignedBuffer;
+use crate::task::spawn_blocking;
 
 pub(super) enum File {
     Uring(tokio_uring::fs::File),
@@ -68,7 +69,7 @@ async fn blocking<T: Send + 'static>(
     call: impl FnOnce(&std::fs::File) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let file = Arc::clone(file);
-    tokio::task::spawn_blocking(move || call(&file)).await?
+    spawn_blocking(move || call(&file)).await?
 }
 
 // SAFETY: the address stays the same while the buffer is moved, and the `len` bytes from it are initialised and owned.

@@ -28,6 +28,7 @@ use shimai_cluster::address::Lease;
 use shimai_cluster::address::monitor::OcfResult;
 use shimai_cluster::address::parameters::VipParameters;
 use shimai_io::alarm::Alarm;
+use shimai_io::task::spawn;
 use shimai_model::time::Instant;
 
 /// The length of the request queue. It exceeds the number of services on a node, each of which has one operation at a
@@ -62,7 +63,7 @@ impl Addresses {
     /// Outside of a runtime with time and I/O.
     pub fn begin() -> io::Result<Self> {
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
-        tokio::spawn(task::AddressTask::open()?.run(inbox, Alarm::new()?));
+        spawn(task::AddressTask::open()?.run(inbox, Alarm::new()?));
         Ok(Self { requests })
     }
 

@@ -12,6 +12,7 @@ use shimai_cluster::address::MacAddress;
 use shimai_cluster::address::frames::{self, AddressClaim};
 use shimai_io::alarm::register_async;
 use shimai_io::raw_socket::RawSocket;
+use shimai_io::task::spawn;
 
 /// The size of the receive buffer for one frame, with room for options.
 const FRAME_MAX: usize = 256;
@@ -35,7 +36,7 @@ impl NeighbourSocket {
     ) -> io::Result<Self> {
         let socket = RawSocket::open(interface, frames::ethertype(address), &frames::packet_filter(address))?;
         let socket = Arc::new(register_async(socket)?);
-        let listening = tokio::spawn(listen(Arc::clone(&socket), address, own_mac, claims));
+        let listening = spawn(listen(Arc::clone(&socket), address, own_mac, claims));
         Ok(Self { address, interface, own_mac, socket, listening })
     }
 

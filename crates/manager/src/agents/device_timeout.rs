@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::kernel_device::KernelDevice;
+use shimai_io::task::spawn_blocking;
 
 /// The name under which the daemon's program is [`run_device_timeout`].
 pub const DEVICE_TIMEOUT: &str = "device-timeout";

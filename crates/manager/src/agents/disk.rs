@@ -18,7 +18,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::libc;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::call_timer::CallTimer;
@@ -30,6 +29,7 @@ use super::volume_device::{flush_within, still_in_use};
 use super::{AgentHost, TENURE, loop_device};
 use shimai_cluster::agent::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
+use shimai_io::task::spawn_blocking;
 
 /// The polling interval for operations that take milliseconds.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);

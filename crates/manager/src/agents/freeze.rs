@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use thiserror::Error;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::helper::{self, FileSystemError, Helper, MountPoint, Request};
 use super::mounted_at;
+use shimai_io::task::{spawn, spawn_blocking};
 
 /// How long the file system may take to write its dirty pages before the freeze.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
@@ -132,7 +132,7 @@ pub fn thaw_leftovers(run_dir: &Path) {
             continue;
         };
         tracing::warn!("thawing {directory}, which a previous daemon left frozen");
-        tokio::spawn(thaw_abandoned(MountPoint { directory: directory.into(), device }));
+        spawn(thaw_abandoned(MountPoint { directory: directory.into(), device }));
     }
 }
 

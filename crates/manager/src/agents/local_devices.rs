@@ -3,12 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use tokio::task::spawn_blocking;
-
 use super::device::nbd_client_device;
 use super::front_end::FrontEnd;
 use super::kernel_device::{KernelDevice, state_files};
 use super::loop_device;
+use shimai_io::task::spawn_blocking;
 
 /// A block device that presents a volume on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]

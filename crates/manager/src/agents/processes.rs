@@ -20,6 +20,7 @@ use crate::program::Program;
 use shimai_cluster::agent::{AgentCall, AgentClass, AgentName};
 use shimai_cluster::status::code;
 use shimai_io::cgroup::Cgroup;
+use shimai_io::task::spawn_blocking;
 
 /// The program name under which the daemon's binary runs [`run_in_cgroup`].
 pub const IN_CGROUP: &str = "in-cgroup";
@@ -82,7 +83,7 @@ impl AgentHost {
             // Kill the cgroup first: reading the environment of a process that is blocked on a dead disk may hang.
             self.cgroup(&call.service).inspect(Cgroup::kill);
             let (host, service) = (self.clone(), call.service.clone());
-            left = tokio::task::spawn_blocking(move || host.processes(&service)).await.map_err(|it| it.to_string())?;
+            left = spawn_blocking(move || host.processes(&service)).await.map_err(|it| it.to_string())?;
             if left.is_empty() {
                 self.remove_empty_cgroup(call);
                 return Ok(());

@@ -13,6 +13,7 @@ use super::{AgentBackend, AgentHost, agent_backend};
 use shimai_cluster::agent::{AgentCall, result};
 use shimai_cluster::status::code;
 use shimai_io::interfaces;
+use shimai_io::task::spawn_blocking;
 
 /// The timeout for the agent, and again for the kernel queries. A file system without its disk can block forever.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -30,7 +31,7 @@ impl AgentHost {
             }
         }
         let host = self.clone();
-        let remnants = tokio::task::spawn_blocking(move || {
+        let remnants = spawn_blocking(move || {
             [mounted(&monitor_call), addresses(&monitor_call), processes(&host, &monitor_call.service)].concat()
         });
         match tokio::time::timeout(TIMEOUT, remnants).await {

@@ -7,7 +7,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::call_timer::CallTimer;
@@ -20,6 +19,7 @@ use super::local_devices::fail_device;
 use super::mount_table::mounts;
 use shimai_cluster::agent::AgentResult;
 use shimai_cluster::status::code;
+use shimai_io::task::spawn_blocking;
 
 /// How long an attach waits for the first read from a new device.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);

@@ -12,6 +12,7 @@ use super::{Inner, MemberCall, URGENT_BYTES_MAX, network};
 use crate::store::from_json;
 use crate::transport::{Caller, IncomingRequest};
 use shimai_io::clock;
+use shimai_io::task::{spawn, spawn_blocking};
 
 impl Inner {
     /// Handles incoming requests until the transport closes.
@@ -25,7 +26,7 @@ impl Inner {
                 continue;
             }
             let inner = Arc::clone(&self);
-            tokio::spawn(async move {
+            spawn(async move {
                 // The caller may have timed out.
                 let _ = reply.send(inner.handle_request(&caller, &topic, &body).await);
             });
@@ -74,7 +75,7 @@ async fn decode_large<T: DeserializeOwned + Send + 'static>(body: &[u8]) -> Resu
         return parse(body);
     }
     let body = body.to_vec();
-    tokio::task::spawn_blocking(move || parse(&body)).await.map_err(error_text)?
+    spawn_blocking(move || parse(&body)).await.map_err(error_text)?
 }
 
 fn encode(reply: &impl Serialize) -> Result<Vec<u8>, String> {

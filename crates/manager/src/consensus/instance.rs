@@ -17,6 +17,7 @@ use crate::store::Store;
 use crate::transport::{LocalIdentity, Transport};
 use shimai_cluster::state::{Entry, Member, Refusal};
 use shimai_io::alarm::Alarm;
+use shimai_io::task::boxed;
 use shimai_model::time::Instant;
 
 /// The member's Raft instance and its tasks, for one membership epoch.
@@ -93,16 +94,16 @@ impl RaftInstance {
             channels,
         });
         let mut tasks = JoinSet::new();
-        tasks.spawn(Arc::clone(&inner).serve_requests(requests));
-        tasks.spawn(Arc::clone(&inner).track_members(members));
-        tasks.spawn(Arc::clone(&inner).track_leadership());
-        tasks.spawn(Arc::clone(&inner).control_elections());
-        tasks.spawn(Arc::clone(&inner).send_heartbeats(alarm));
-        tasks.spawn(Arc::clone(&inner).reconcile_voters());
-        tasks.spawn(Arc::clone(&inner).announce_incarnation());
-        tasks.spawn(Arc::clone(&inner).leave_on_failure());
-        tasks.spawn(Arc::clone(&inner).trim_history());
-        tasks.spawn(Arc::clone(&inner).compact_log());
+        tasks.spawn(boxed(Arc::clone(&inner).serve_requests(requests)));
+        tasks.spawn(boxed(Arc::clone(&inner).track_members(members)));
+        tasks.spawn(boxed(Arc::clone(&inner).track_leadership()));
+        tasks.spawn(boxed(Arc::clone(&inner).control_elections()));
+        tasks.spawn(boxed(Arc::clone(&inner).send_heartbeats(alarm)));
+        tasks.spawn(boxed(Arc::clone(&inner).reconcile_voters()));
+        tasks.spawn(boxed(Arc::clone(&inner).announce_incarnation()));
+        tasks.spawn(boxed(Arc::clone(&inner).leave_on_failure()));
+        tasks.spawn(boxed(Arc::clone(&inner).trim_history()));
+        tasks.spawn(boxed(Arc::clone(&inner).compact_log()));
         Ok(Self { inner, tasks })
     }
 }

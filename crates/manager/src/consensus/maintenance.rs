@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use openraft::error::Fatal;
 use openraft::{EmptyNode, RaftMetrics};
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::Inner;
 use shimai_cluster::limits;
 use shimai_io::priority_thread::run_at_normal_priority;
+use shimai_io::task::spawn_blocking;
 
 /// How often the store's files are compared with what was written. The log is also checked before each write.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

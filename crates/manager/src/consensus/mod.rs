@@ -50,6 +50,7 @@ use instance::RaftInstance;
 pub use proposals::{ConfirmError, ProposeError};
 use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Refusal};
 use shimai_io::clock;
+use shimai_io::task::boxed;
 use shimai_io::tcp::SocketError;
 use shimai_model::time::Instant;
 pub use term::{LeaderTerm, Leadership};
@@ -177,7 +178,7 @@ impl Drop for ConsensusShared {
         let instance = self.instance.get_mut().unwrap_or_else(PoisonError::into_inner);
         instance.tasks.abort_all();
         let inner = Arc::clone(&instance.inner);
-        self.runtime.spawn(async move { inner.stop().await });
+        self.runtime.spawn(boxed(async move { inner.stop().await }));
     }
 }
 
@@ -283,7 +284,7 @@ impl Consensus {
     pub async fn go_alone(&self, epoch: Charter, dead: Option<String>, since: Instant) -> Result<(), StartError> {
         let consensus = self.clone();
         // Spawn on the member's runtime, so that the work cannot be cancelled halfway and the new tasks run there.
-        let work = self.0.runtime.spawn(async move { consensus.restart_in_epoch(epoch, dead, since).await });
+        let work = self.0.runtime.spawn(boxed(async move { consensus.restart_in_epoch(epoch, dead, since).await }));
         work.await.map_err(|error| StartError::Thread(error.into()))?
     }
 

@@ -24,6 +24,7 @@ use crate::store::{LogStore, Types};
 use crate::transport::{CallError, Transport};
 use shimai_cluster::state::{Entry, Member};
 use shimai_io::clock;
+use shimai_io::task::{spawn, spawn_blocking};
 
 /// The network implementation for openraft.
 #[derive(Clone, Debug)]
@@ -131,7 +132,7 @@ impl BallotClient {
         let mut payloads = request.entries.iter().map(|entry| &entry.payload);
         let body = if payloads.any(|it| matches!(it, EntryPayload::Normal(Entry::Configure { .. }))) {
             let client = self.clone();
-            let encoded = tokio::task::spawn_blocking(move || client.encode_append::<Infallible>(request)).await;
+            let encoded = spawn_blocking(move || client.encode_append::<Infallible>(request)).await;
             encoded.unwrap_or_else(|error| Err(RPCError::Network(NetworkError::new(&error))))?
         } else {
             self.encode_append(request)?
@@ -219,7 +220,7 @@ impl RaftNetwork<Types> for BallotClient {
         let is_same = |pending: &PendingAppend| (pending.vote, pending.before, pending.last) == (vote, before, last);
         let is_repeated = self.pending.as_ref().is_some_and(is_same);
         if !is_repeated {
-            let reply = tokio::spawn(self.clone().send_entries(request));
+            let reply = spawn(self.clone().send_entries(request));
             self.pending = Some(PendingAppend { vote, before, last, reply });
         }
         let (heartbeat, client) = (self.encode_append(heartbeat)?, self.clone());

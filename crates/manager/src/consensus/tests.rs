@@ -22,6 +22,7 @@ use shimai_cluster::configuration::Configuration;
 use shimai_cluster::history::Report;
 use shimai_cluster::state::Revision;
 use shimai_cluster::status::Timestamp;
+use shimai_io::task::spawn;
 
 /// A timeout that is reached only if the event never happens.
 const LONG_TIMEOUT: Duration = Duration::from_secs(120);
@@ -57,7 +58,7 @@ impl Proxy {
         threads.spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
                 let (gate, back) = (gate.clone(), back.clone());
-                tokio::spawn(async move {
+                spawn(async move {
                     let Ok(far) = TcpStream::connect(target).await else { return };
                     let ((near_reader, near_writer), (far_reader, far_writer)) = (near.into_split(), far.into_split());
                     tokio::select! {

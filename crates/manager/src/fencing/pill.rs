@@ -23,6 +23,7 @@ use shimai_cluster::fencing::slot::{
 use shimai_cluster::grants::QuorumMark;
 use shimai_io::block_file::{BlockFile, BlockFileError, Claim, Create, Mode};
 use shimai_io::buffer::BufferPool;
+use shimai_io::task::spawn_blocking;
 use shimai_io::{clock, random};
 use shimai_model::time::Instant;
 
@@ -242,7 +243,7 @@ fn read_with_retries<T>(
 pub(super) async fn run(own: &str, call: &FenceCall) -> FenceResult {
     let (own, call, limit) = (own.to_owned(), call.clone(), call.timeout);
     // The disk may hang. The thread then leaks, but the call still times out.
-    let work = tokio::task::spawn_blocking(move || run_action(&own, &call));
+    let work = spawn_blocking(move || run_action(&own, &call));
     match tokio::time::timeout(limit, work).await {
         Ok(Ok(Ok((code, output)))) => FenceResult::Ended { code, output, errors: String::new() },
         Ok(Ok(Err(error))) => FenceResult::Ended { code: 1, output: String::new(), errors: error.to_string() },

@@ -13,6 +13,7 @@ use shimai_cluster::fencing::device::FenceDevice;
 use shimai_cluster::fencing::machine::{Action, Event, Fencer, FencingSettings};
 use shimai_cluster::fencing::report::FenceReport;
 use shimai_io::clock;
+use shimai_io::task::spawn;
 use shimai_model::time::Instant;
 
 // The names that release 0.1.0 used.
@@ -45,7 +46,7 @@ impl FencingService {
     pub fn start(agents: FenceAgents) -> (Self, mpsc::UnboundedReceiver<FenceReport>) {
         let (commands, receiver) = mpsc::unbounded_channel();
         let (reports, received) = mpsc::unbounded_channel();
-        tokio::spawn(serve(agents.clone(), receiver, reports));
+        spawn(serve(agents.clone(), receiver, reports));
         (Self { commands, agents, configurations: Arc::default() }, received)
     }
 
@@ -65,7 +66,7 @@ impl FencingService {
             self.tell(Event::Configured(setup.clone()));
             if !errors.is_empty() {
                 let latest = Arc::clone(&self.configurations);
-                tokio::spawn(retry_metadata(self.agents.clone(), self.commands.downgrade(), setup, move || {
+                spawn(retry_metadata(self.agents.clone(), self.commands.downgrade(), setup, move || {
                     latest.load(Ordering::Acquire) == number
                 }));
             }
@@ -172,7 +173,7 @@ async fn serve(
                 Action::Run(call) => {
                     tracing::debug!(device = call.device, verb = %call.verb, target = call.target, "an agent is run");
                     let (agents, reply) = (agents.clone(), reply.clone());
-                    tokio::spawn(async move {
+                    spawn(async move {
                         let _ = reply.send((call.ticket, agents.run(&call).await));
                     });
                 }

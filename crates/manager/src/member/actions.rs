@@ -12,6 +12,7 @@ use shimai_cluster::grants::{self, Renewal};
 use shimai_cluster::policy::{self, PolicyInput};
 use shimai_cluster::state::Entry;
 use shimai_io::clock;
+use shimai_io::task::{boxed, spawn, spawn_blocking};
 use shimai_model::ids::Ticket;
 
 /// The number of attempts to send a request to an unreachable node. A connection is made within a second of its
@@ -73,7 +74,7 @@ impl MemberTask {
         work: impl Future<Output = Option<controller::Event<'static>>> + Send + 'static,
     ) {
         let events = self.events.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             if let Some(event) = work.await {
                 let _ = events.send(TaskEvent::Controller(Box::new(event)));
             }
@@ -82,7 +83,7 @@ impl MemberTask {
 
     fn propose(&self, entry: Entry) {
         let consensus = self.consensus.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             if let Err(error) = consensus.propose(entry).await {
                 tracing::debug!("not followed: {error}");
             }
@@ -106,10 +107,10 @@ impl MemberTask {
 
     fn confirm(&self, round: u64) {
         let (consensus, events, timeout) = (self.consensus.clone(), self.lease_events.clone(), self.timing.renewal());
-        self.consensus.runtime().spawn(async move {
+        self.consensus.runtime().spawn(boxed(async move {
             let is_confirmed = consensus.confirm(timeout).await.is_ok();
             let _ = events.send(controller::Event::Confirmed { round, is_confirmed });
-        });
+        }));
     }
 
     fn leader(&self) -> Option<String> {
@@ -128,17 +129,17 @@ impl MemberTask {
         let Some(leader) = self.leader() else { return };
         let (consensus, body, timeout) = (self.consensus.clone(), message::encode(&renewal), self.timing.lease());
         let events = self.lease_events.clone();
-        self.consensus.runtime().spawn(async move {
+        self.consensus.runtime().spawn(boxed(async move {
             let reply = consensus.call(&leader, message::RENEW, body, timeout).await.ok()?;
             events.send(controller::Event::Renewed(message::decode(&reply).ok()?)).ok()
-        });
+        }));
     }
 
     /// Runs the scheduler on another thread, if the controller wants a plan.
     pub(super) fn start_planning(&mut self) {
         let Some(request) = self.controller.take_plan_request() else { return };
         let events = self.events.clone();
-        tokio::task::spawn_blocking(move || drop(events.send(TaskEvent::Planned(Box::new(request.compute())))));
+        spawn_blocking(move || drop(events.send(TaskEvent::Planned(Box::new(request.compute())))));
     }
 
     fn reply_to_holder(&mut self, node: &str, reply: grants::RenewalReply) {
@@ -151,7 +152,7 @@ impl MemberTask {
 
     fn send_node_request(&self, node: String, node_request: &NodeRequest) {
         let (consensus, body) = (self.consensus.clone(), message::encode(node_request));
-        tokio::spawn(async move {
+        spawn(async move {
             for attempts in 1.. {
                 match consensus.call(&node, message::NODE_REQUEST, body.clone(), message::QUICK_REPLY_TIMEOUT).await {
                     Ok(_) => return,
@@ -168,7 +169,7 @@ impl MemberTask {
     fn decline(&self, declined: &controller::DeclinedStep) {
         let Some(leader) = self.leader() else { return };
         let (consensus, body) = (self.consensus.clone(), message::encode(declined));
-        tokio::spawn(async move {
+        spawn(async move {
             let _ = consensus.call(&leader, message::DECLINE, body, message::QUICK_REPLY_TIMEOUT).await;
         });
     }
@@ -204,7 +205,7 @@ impl MemberTask {
             return drop(reply.send(Err("there is no leader, or this node has no usable disk".into())));
         };
         let consensus = self.consensus.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let sent =
                 consensus.call(&leader, message::FORCE, message::encode(&force), message::QUICK_REPLY_TIMEOUT).await;
             let _ = reply.send(sent.map(|_| ()).map_err(|error| error.to_string()));

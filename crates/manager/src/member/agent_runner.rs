@@ -17,6 +17,7 @@ use shimai_cluster::grants::SELF_STOP_TIMEOUT;
 use shimai_cluster::state::Entry;
 use shimai_cluster::status::code;
 use shimai_io::clock;
+use shimai_io::task::spawn;
 use shimai_model::time::Instant;
 
 /// The marker file that shows that an agent was called since boot.
@@ -59,7 +60,7 @@ impl MemberTask {
             return;
         }
         let host = Arc::clone(&self.host);
-        tokio::spawn(async move {
+        spawn(async move {
             tracing::error!("{} did not stop within {SELF_STOP_TIMEOUT:?} and is being killed", call.service);
             if let Err(why) = host.kill(&call).await {
                 tracing::error!("{} may be running on two nodes: {why}", call.service);
@@ -172,7 +173,7 @@ impl MemberTask {
     /// Announces the addresses when a node returns, because its part of the network may have stale neighbour entries.
     pub(super) fn on_node_returned(&self) {
         if let Some(addresses) = self.addresses.clone().filter(|_| !self.address_leases.is_empty()) {
-            tokio::spawn(async move { addresses.announce().await });
+            spawn(async move { addresses.announce().await });
         }
     }
 }

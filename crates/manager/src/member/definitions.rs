@@ -7,6 +7,7 @@ use crate::consensus::MemberCall;
 use crate::volumes::{probed_resource, publish_definition, watch_undefined};
 use shimai_cluster::controller::Event;
 use shimai_cluster::execution::NodeRequest;
+use shimai_io::task::spawn;
 
 impl MemberTask {
     /// Passes a request of the leader to the controller.
@@ -27,7 +28,7 @@ impl MemberTask {
     /// Starts the task that notices added definitions. It ends with this member.
     pub(super) fn watch_definitions(&self) {
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             tokio::select! {
                 () = watch_undefined(consensus) => {}
                 () = events.closed() => {}

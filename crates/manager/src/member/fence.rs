@@ -21,6 +21,7 @@ use shimai_cluster::report::timeline::{FencingProgress, FencingStage};
 use shimai_cluster::state::{Entry, Incarnation};
 use shimai_cluster::status::code;
 use shimai_io::clock;
+use shimai_io::task::spawn;
 
 impl MemberTask {
     /// Reloads the fence devices from the current configuration.
@@ -37,7 +38,7 @@ impl MemberTask {
         let setup =
             FencingSettings { devices, levels: configuration.levels, timeout: configuration.pace.fencing, rounds_max };
         let fencing = self.fencing.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             for error in fencing.configure(setup).await {
                 tracing::warn!("{error}");
             }
@@ -83,7 +84,7 @@ impl MemberTask {
     /// Replies to a call with this node's fencing history.
     pub(super) fn send_fencing_history(&self, call: consensus::MemberCall) {
         let fencing = self.fencing.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             call.answer(message::encode(&fencing.look(|fencing, now| fencing.history_lines(now)).await));
         });
     }

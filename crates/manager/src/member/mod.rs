@@ -50,6 +50,7 @@ use shimai_cluster::quorum::TiebreakerState;
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_io::alarm::Alarm;
 use shimai_io::clock;
+use shimai_io::task::spawn;
 use shimai_model::copies::{CopyReport, GrantView};
 use shimai_model::time::Instant;
 pub(super) use thread::ControllerThread;
@@ -490,7 +491,7 @@ impl MemberTask {
     fn propose_until_committed(&self, entry: Entry, after: impl FnOnce() -> Option<TaskEvent> + Send + 'static) {
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
         let slots = matches!(entry, Entry::Report(Report::Operation { .. })).then(|| Arc::clone(&self.result_slots));
-        tokio::spawn(async move {
+        spawn(async move {
             let _slot = match &slots {
                 Some(slots) => slots.acquire().await.ok(),
                 None => None,

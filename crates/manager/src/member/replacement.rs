@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 
 use super::MemberTask;
 use shimai_cluster::controller::ReplacementStep;
+use shimai_io::task::spawn;
 use shimai_model::time::Instant;
 
 /// A request from `manager::replacement` to the member task.
@@ -35,7 +36,7 @@ impl MemberTask {
             ReplacementRequest::LeaveAddresses { until, reply } => {
                 self.address_leases.clear();
                 let addresses = self.addresses.clone();
-                tokio::spawn(async move {
+                spawn(async move {
                     if let Some(addresses) = addresses {
                         addresses.leave_until(until).await;
                     }

@@ -20,6 +20,7 @@ use shimai_cluster::fencing::built_in::{POISON_PILL, WATCHDOG, guards_whole_node
 use shimai_cluster::fencing::device::FenceDevice;
 use shimai_cluster::fencing::slot::SelfFenceAction;
 use shimai_io::clock;
+use shimai_io::task::spawn_blocking;
 use shimai_io::watchdog::{Watchdog, reboot_or_power_off};
 use shimai_model::time::Instant;
 
@@ -122,7 +123,7 @@ impl MemberTask {
     fn start_slot_watcher(&self, disk: PathBuf, watchdog: Duration) {
         let (node, incarnation) = (self.node.clone(), self.consensus.incarnation());
         let (events, program) = (self.events.clone(), self.host.self_fence.clone());
-        tokio::task::spawn_blocking(move || {
+        spawn_blocking(move || {
             let settings = SlotSettings { disk: disk.clone(), node, incarnation, watchdog };
             let watcher =
                 SlotWatcher::start(settings, move |ending, why| fence_machine(program.as_deref(), ending, why));
@@ -171,7 +172,7 @@ impl MemberTask {
 
     pub(super) fn fence_self(&self, why: &'static str) {
         let program = self.host.self_fence.clone();
-        tokio::task::spawn_blocking(move || fence_machine(program.as_deref(), SelfFenceAction::Reboot, why));
+        spawn_blocking(move || fence_machine(program.as_deref(), SelfFenceAction::Reboot, why));
     }
 
     /// Stops the slot watchers and disarms the watchdog, when the daemon exits with nothing running.

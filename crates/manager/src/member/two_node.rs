@@ -26,6 +26,7 @@ use shimai_cluster::quorum::TiebreakerState;
 use shimai_cluster::state::{Charter, Entry, MemberKind};
 use shimai_io::clock;
 use shimai_io::random::random_u64;
+use shimai_io::task::{spawn, spawn_blocking};
 use shimai_model::time::Instant;
 
 /// How long the node with less to lose waits before it fences its peer. It exceeds what most power switches need;
@@ -248,7 +249,7 @@ impl MemberTask {
             |node: &String| written.nodes.iter().find(|it| it.name == *node).map(|it| it.attributes.clone());
         let nodes: Vec<_> = nodes.iter().map(|node| (node.clone(), attributes(node).unwrap_or_default())).collect();
         let (fences, fencing, events) = (written.options.fences, self.fencing.clone(), self.events.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             let can_fence =
                 fencing.look(move |fencing, _| nodes.iter().all(|(node, it)| fencing.can_end_run(node, it)));
             let can_power_off = fences && can_fence.await;
@@ -280,7 +281,7 @@ impl MemberTask {
                 TwoNodeAction::Arm { starts } => {
                     let consensus = self.consensus.clone();
                     // If the proposal is lost, `pair` requests it again.
-                    tokio::spawn(async move { consensus.propose_here(Entry::Arm { starts }).await });
+                    spawn(async move { consensus.propose_here(Entry::Arm { starts }).await });
                 }
                 TwoNodeAction::StopConsensus => self.consensus.stand_aside(true),
                 TwoNodeAction::StartConsensus => {
@@ -316,7 +317,7 @@ impl MemberTask {
         let disk = self.quorum_disk().map(|disk| disk.0.clone()).unwrap_or_default();
         let (node, other, events) =
             (self.node.clone(), self.two_node.other.clone().unwrap_or_default(), self.events.clone());
-        tokio::task::spawn_blocking(move || {
+        spawn_blocking(move || {
             let found = PillDisk::open(Path::new(&disk)).and_then(|it| it.exchange(&node, mark, &other));
             let _ = events.send(TaskEvent::MarksExchanged { disk, found: found.map_err(|error| error.to_string()) });
         });
@@ -351,7 +352,7 @@ impl MemberTask {
 
     fn become_sole_voter(&self, epoch: Charter, dead: Option<String>, since: Instant) {
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             while let Err(error) = consensus.go_alone(epoch, dead.clone(), since).await {
                 tracing::error!("this node cannot continue alone yet: {error}");
                 if tokio::time::timeout(RETRY_DELAY, events.closed()).await.is_ok() {

@@ -7,6 +7,7 @@ use crate::fencing::unfencing::{UnfenceError, unfence_all};
 use shimai_cluster::fencing::device::FenceDevice;
 use shimai_cluster::fencing::unfencing::{self, NOT_UNFENCED};
 use shimai_io::clock;
+use shimai_io::task::spawn;
 use shimai_model::time::Instant;
 
 /// The delay before a failed unfencing is retried.
@@ -63,7 +64,7 @@ impl MemberTask {
         let (agents, devices) = (self.fencing.agents().clone(), self.unfencing.devices.clone());
         let (record_path, events) = (self.host.run.join(UNFENCED_FILE), self.events.clone());
         let was_away = self.unfencing.unfenced_at_join != Some(joins);
-        tokio::spawn(async move {
+        spawn(async move {
             let result = unfence_all(&agents, devices.clone(), (&record_path, was_away), limit).await;
             let _ =
                 events.send(TaskEvent::UnfenceFinished(UnfenceAttempt { joins, devices, ended: clock::now(), result }));

@@ -13,6 +13,7 @@ use shimai_cluster::configuration::Tiebreakers;
 use shimai_cluster::effective::VETO_ATTRIBUTE;
 use shimai_cluster::state::MemberKind;
 use shimai_io::clock;
+use shimai_io::task::spawn;
 use shimai_model::time::Instant;
 
 /// The interval between the starts of two checks.
@@ -64,7 +65,7 @@ impl MemberTask {
             Some(wanted) => {
                 let (wanted, events) = (wanted.clone(), self.events.clone());
                 self.veto.is_checking = true;
-                tokio::spawn(async move {
+                spawn(async move {
                     let (ping, exec) = tokio::join!(ping(&wanted), exec(&wanted));
                     let _ = events.send(TaskEvent::VetoChecked { started_at, why: ping.or(exec) });
                 });

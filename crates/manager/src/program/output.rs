@@ -15,6 +15,7 @@ use tracing::Level;
 
 use super::drain::Drain;
 use shimai_cluster::agent::result::REASON_PREFIX;
+use shimai_io::task::spawn;
 
 /// The most bytes kept of each stream, enough for any agent's metadata.
 pub(super) const OUTPUT_MAX: usize = 1 << 20;
@@ -91,7 +92,7 @@ impl OutputCapture {
         let kept = [(); 2].map(|()| CapturedBytes(Arc::new(Mutex::new(Some(Vec::new())))));
         let [kept_output, kept_errors] = kept.clone();
         let (is_running, has_ended) = oneshot::channel();
-        let reader = tokio::spawn(async move {
+        let reader = spawn(async move {
             let [output_log, errors_log] =
                 [false, true].map(|is_stderr| label.clone().map(|it| LineLogger::new(it, is_stderr)));
             let mut both = std::pin::pin!(async {

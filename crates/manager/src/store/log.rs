@@ -16,6 +16,7 @@ use super::journal::{Journal, LogChange, LogEntry};
 use super::{LogShared, Types, create_folder, lock_folder, lock_ignoring_poison};
 use shimai_cluster::limits::element_count;
 use shimai_cluster::state::Entry;
+use shimai_io::task::spawn_blocking;
 
 /// The maximum size of one batch of entries sent to a member. It is small, because a heartbeat waits behind it.
 const BATCH_BYTES_MAX: usize = 256 << 10;
@@ -60,7 +61,7 @@ impl LogStore {
     /// Makes changes durable on a blocking thread, and then applies them in memory.
     async fn write(&self, changes: Vec<LogChange>) -> io::Result<()> {
         let shared = Arc::clone(&self.shared);
-        let written = tokio::task::spawn_blocking(move || {
+        let written = spawn_blocking(move || {
             let is_purge = matches!(changes[..], [LogChange::Purge(_)]);
             let mut journal = lock_ignoring_poison(&shared.journal);
             shared.repair(&mut journal)?;

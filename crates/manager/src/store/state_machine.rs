@@ -21,6 +21,7 @@ use super::snapshot::{SnapshotFile, SnapshotImage};
 use super::{StoreError, Types, from_json, lock_ignoring_poison};
 use shimai_cluster::state::{ClusterState, Entry, LeaderId, Refusal};
 use shimai_io::priority_thread::run_at_normal_priority;
+use shimai_io::task::spawn_blocking;
 
 /// The pause before a snapshot that could not be written is tried again.
 const SAVE_RETRY: Duration = Duration::from_secs(2);
@@ -159,7 +160,7 @@ fn storage_error(verb: ErrorVerb) -> impl Fn(io::Error) -> StorageError<u64> {
 
 /// Runs disk I/O on a blocking thread.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
+    spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
 /// Builds a snapshot of the state as it was when this builder was created.

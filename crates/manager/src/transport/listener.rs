@@ -20,6 +20,7 @@ use super::{
     Caller, Frame, FrameKind, HANDSHAKE_TIMEOUT, IncomingRequest, TransportShared, frame, lock_ignoring_poison,
 };
 use crate::identity::{fingerprint, is_valid_for};
+use shimai_io::task::{boxed, spawn};
 use shimai_io::tcp::{self, StreamOptions};
 
 /// The maximum number of incoming connections: two for each address of each member, and as many again for dead ones not
@@ -57,7 +58,7 @@ pub(super) async fn listen(shared: Arc<TransportShared>, listener: TcpListener) 
                     let of_host = connections.iter().filter(|connection| connection.host == host).count();
                     if of_host < CONNECTIONS_PER_HOST_MAX && (connections.len() < CONNECTIONS_MAX || evict_non_member(&mut connections)) {
                         let is_member = Arc::default();
-                        let task = tasks.spawn(serve_connection(Arc::clone(&shared), socket, from, Arc::clone(&is_member)));
+                        let task = tasks.spawn(boxed(serve_connection(Arc::clone(&shared), socket, from, Arc::clone(&is_member))));
                         connections.push(Connection { host, task, is_member });
                     } else {
                         shared.record_rejection(from.ip().to_string(), "there are too many connections".into());
@@ -198,7 +199,7 @@ async fn serve_requests(
                 continue;
             }
             let (shared, replies, caller) = (Arc::clone(shared), replies.clone(), Caller::Member(node.to_owned()));
-            tokio::spawn(async move {
+            spawn(async move {
                 let response = dispatch_request(&shared, caller, request.topic, request.body, None).await;
                 let _ = replies.send(reply(request.id, response));
                 drop(index);

@@ -30,6 +30,7 @@ use handshake::{Hello, Rejection};
 use link::{MemberLink, Outgoing};
 use shimai_cluster::state::{Charter, ClusterState, Incarnation, Member};
 use shimai_io::clock;
+use shimai_io::task::boxed;
 use shimai_io::tcp::{self, SocketError, StreamOptions};
 use shimai_model::time::Instant;
 
@@ -369,7 +370,7 @@ impl Peer {
             lanes.map(|(address, lane)| Arc::new(MemberLink::new(address, lane))).collect();
         let mut tasks = JoinSet::new();
         for link in &links {
-            tasks.spawn(Arc::clone(link).stay_connected(Arc::clone(shared), name.to_owned()));
+            tasks.spawn(boxed(Arc::clone(link).stay_connected(Arc::clone(shared), name.to_owned())));
         }
         Self { member: member.clone(), links, _tasks: tasks }
     }

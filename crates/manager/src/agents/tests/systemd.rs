@@ -12,6 +12,7 @@ use zbus::{Connection, Message, MessageStream, OwnedObjectPath, Variant};
 
 use super::{Fixture, call, wait};
 use shimai_cluster::agent::AgentResult;
+use shimai_io::task::spawn;
 
 /// A message bus that ends with the test.
 struct Bus {
@@ -126,7 +127,7 @@ fn units_are_started_watched_and_stopped() {
         let connection = zbus::connection::Builder::address(bus.address.as_str()).build().await.unwrap();
         connection.request_name("org.freedesktop.systemd1").await.unwrap();
         let units = [("web_service".into(), "inactive"), ("bad_service".into(), "inactive")].into();
-        tokio::spawn(FakeSystemd { units, ..FakeSystemd::default() }.serve(connection));
+        spawn(FakeSystemd { units, ..FakeSystemd::default() }.serve(connection));
         let run_operation = async |agent: &str, operation: &str| {
             fixture.host.run(&call(agent, operation, &[], Duration::from_secs(20))).await
         };
