@@ -84,7 +84,7 @@ pub(super) fn volume_configs(common: &Common, only: Option<&str>) -> Vec<Config>
     volumes.into_iter().filter_map(parse).collect()
 }
 
-fn read(common: &Common) -> Result<Config, Vec<ConfigError>> {
+pub(super) fn read(common: &Common) -> Result<Config, Vec<ConfigError>> {
     let path = match &common.config {
         Some(path) => path.to_string_lossy().into_owned(),
         None => default_file(|path| Path::new(path).exists()).to_owned(),

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 use super::arguments::{Common, Target, TargetArguments};
-use super::configuration::resources;
+use super::configuration::{node, read, resources, volume_configs};
 use crate::cluster::agent::AgentResult;
 use crate::cluster::status::code;
 use crate::manager::Device;
@@ -76,8 +76,13 @@ async fn operate(common: &Common, run_dir: &Path, command: &DeviceCommand) -> Re
 }
 
 fn device_paths(common: &Common, target: &Target, given: Option<&Path>) -> Result<Vec<(u16, PathBuf)>, AgentResult> {
-    let selected =
-        resources(common, target).ok().and_then(Result::ok).map(|selected| selected.resources).unwrap_or_default();
+    let in_catalog = |name: &str| volume_configs(common, Some(name)).pop()?.resolve(name, &node(common).ok()?).ok();
+    // The file of an adopted volume comes first, because only that can name the device.
+    let is_in_files = |name: &str| read(common).is_ok_and(|config| config.resources().iter().any(|it| it.name == name));
+    let selected = match target.resource.as_deref().filter(|name| !is_in_files(name)).and_then(in_catalog) {
+        Some(resource) => vec![resource],
+        None => resources(common, target).ok().and_then(Result::ok).map(|it| it.resources).unwrap_or_default(),
+    };
     let volumes =
         selected.iter().flat_map(|it| &it.volumes).filter(|it| target.volume.is_none_or(|only| only == it.number.0));
     let named = volumes.map(|it| {

@@ -80,8 +80,12 @@ pub(super) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Reply
         out.send(Response::Text(text)).await;
     }
     if arguments == &["config", "lint"] {
-        // Add the hazards that can only be found by inspecting this node's disks.
-        for hazard in member::store_hazards(node) {
+        // Add the hazards that can only be found by inspecting this node's disks and the pools.
+        let mut hazards = member::store_hazards(node);
+        if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog().version > 0) {
+            hazards.extend(super::pools::hazards(&manager, |_, _| true).await);
+        }
+        for hazard in hazards {
             out.send(Response::Text(hazard.to_string())).await;
         }
     }

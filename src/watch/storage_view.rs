@@ -113,6 +113,9 @@ pub(crate) enum UserKind {
 pub(crate) struct CopyView {
     pub(crate) node: String,
     pub(crate) path: String,
+    /// Whether the disk is outside the pools.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_adopted: bool,
     pub(crate) is_online: bool,
     /// Whether the copy has every acknowledged write.
     pub(crate) is_in_sync: bool,
@@ -226,6 +229,7 @@ impl CopyView {
         Self {
             node: node.to_owned(),
             path: copy.disk.path.clone(),
+            is_adopted: copy.disk.pool.is_none() && !copy.disk.path.is_empty(),
             is_online: catalog::is_online(state, node),
             is_in_sync,
             site: host.map(|host| host.site),

@@ -1,12 +1,15 @@
-//! Directory pools on ext4 and XFS, and the pool `default`. `ecosystem/workloads/lvm.rs` covers LVM.
+//! Directory pools on ext4, XFS and Btrfs, the pool `default`, and the warnings about where data is placed.
+//! `ecosystem/local_devices.rs` and `ecosystem/workloads/lvm.rs` cover LVM.
 
 use crate::harness::disks::make_sparse;
 use crate::harness::tools::{assert_root, run, tool};
 use crate::harness::wait::until;
-use crate::lab::WAIT_TIMEOUT;
-use crate::volume_lab::{VolumeLab, items};
+use crate::lab::{Lab, WAIT_TIMEOUT};
+use crate::volume_file_systems::Machines;
+use crate::volume_lab::{NAMES, VolumeLab, items};
 use serde_json::Value;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
@@ -151,4 +154,142 @@ fn destroying_the_cluster_leaves_the_default_pool() {
     for copy in copies {
         assert_eq!(fs::read(copy).unwrap()[..4096], [7; 4096]);
     }
+}
+
+#[test]
+fn disks_stay_preallocated_through_grow_resync_and_trim() {
+    let lab = VolumeLab::new();
+    lab.ok(0, &format!("pool create files --dir {}", lab.scratch().join("pool").display()));
+    for (name, options) in [("pair", "--nodes alpha,bravo"), ("triple", "--copies 3 --pool files")] {
+        let assert_preallocated = |step: &str| {
+            lab.wait_until_idle();
+            for copy in lab.copies(name) {
+                let found = fs::metadata(&copy).unwrap();
+                assert!(found.blocks() * 512 >= found.len(), "{} has holes after {step}", copy.display());
+            }
+        };
+        lab.ok(0, &format!("volume create {name} --size 4M {options}"));
+        lab.fill(name, 7);
+        lab.ok(0, &format!("volume grow {name} --size 8M"));
+        assert_preallocated("the grow");
+        lab.ok(0, &format!("volume replace-disk {name} {}", if lab.primary(name) == 0 { "bravo" } else { "alpha" }));
+        assert_preallocated("the resync");
+        lab.open(lab.primary(name), name).trim(0, 8 << 20).unwrap();
+        assert_preallocated("the trim");
+        assert_eq!(lab.size_and_fill(name), (8 * MIB, 0));
+        lab.assert_copies_equal(name);
+    }
+}
+
+/// Mounts a Btrfs, and starts a cluster whose pool `files` is a subvolume of it that asks for compression.
+fn lab_on_btrfs() -> (FileSystem, VolumeLab) {
+    let file_system = FileSystem::mount("mkfs.btrfs", 256 * MIB);
+    let lab = VolumeLab::new();
+    for pool in ["files", "other"] {
+        let directory = file_system.path().join(pool);
+        run(tool("btrfs").args(["subvolume", "create"]).arg(&directory));
+        run(tool("chattr").arg("+c").arg(&directory));
+        lab.ok(0, &format!("pool create {pool} --dir {}", directory.display()));
+    }
+    (file_system, lab)
+}
+
+#[test]
+fn btrfs_pool_has_room_to_overwrite_and_trim_a_volume_with_a_snapshot() {
+    let (file_system, lab) = lab_on_btrfs();
+    let settled_free_mib = || {
+        run(tool("btrfs").args(["filesystem", "sync"]).arg(file_system.path()));
+        free_mib(&lab)
+    };
+    // Each pass leaves the end of the extents that the previous one has written.
+    let overwrite = || {
+        let (before, mut client) = (settled_free_mib(), lab.open(lab.primary("data"), "data"));
+        for kib in [1024, 1020, 1016] {
+            for mib in 0..8 {
+                client.trim(mib * MIB, 512 << 10).unwrap();
+                assert!(client.read(mib * MIB, 512 << 10).unwrap() == vec![0; 512 << 10]);
+                client.write(mib * MIB, &vec![7; kib << 10]).unwrap();
+            }
+            client.flush().unwrap();
+        }
+        let after = settled_free_mib();
+        assert!(after + 1 >= before, "{before} MiB before, {after} MiB after");
+    };
+    // The space is measured through the other subvolume.
+    lab.ok(0, "volume create data --size 8M --pool other");
+    lab.ok(0, "snapshot create data blank");
+    overwrite();
+    lab.ok(0, "snapshot create data written");
+    overwrite();
+    lab.assert_copies_equal("data");
+
+    // A snapshot also shares the extents that were never written.
+    lab.ok(0, &format!("volume create large --size {}M --pool files", settled_free_mib() * 2 / 5));
+    assert_refused(&lab, "snapshot create large first", "are needed");
+}
+
+#[test]
+fn copy_on_write_disk_on_btrfs_is_reported_and_has_snapshots_until_it_is_replaced() {
+    let (_file_system, lab) = lab_on_btrfs();
+    lab.ok(0, "volume create data --size 4M --pool files --nodes alpha,bravo");
+    lab.fill("data", 7);
+    lab.ok(0, "resource disable data --wait");
+    // Release 0.2.0 made such files. Btrfs changes the attribute only while a file is empty.
+    for copy in lab.copies("data") {
+        let bytes = fs::read(&copy).unwrap();
+        fs::write(&copy, "").unwrap();
+        run(tool("chattr").arg("-C").arg(&copy));
+        fs::write(&copy, bytes).unwrap();
+    }
+    lab.ok(0, "resource enable data --wait");
+    lab.wait_until_idle();
+    lab.wait_for_output(2, "config lint", "shimai volume replace-disk data bravo");
+    lab.ok(0, "snapshot create data first");
+    lab.ok(0, "volume clone data@first copy");
+    lab.ok(0, "volume replace-disk data bravo");
+    lab.wait_until_idle();
+    let lint = lab.ok(2, "config lint");
+    assert!(lint.contains("replace-disk data alpha") && lint.matches("DISK-COPY-ON-WRITE").count() == 1, "{lint}");
+    assert_eq!([lab.size_and_fill("data"), lab.size_and_fill("copy")], [(4 * MIB, 7); 2]);
+}
+
+#[test]
+fn pool_in_memory_or_shared_between_nodes_is_reported() {
+    let (memory, lab) = (TempDir::with_prefix_in("shimai-cluster-", "/dev/shm").unwrap(), VolumeLab::new());
+    let link = lab.scratch().join("pool");
+    std::os::unix::fs::symlink(memory.path(), &link).unwrap();
+    let created = lab.ok(0, &format!("pool create files --dir {}", link.display()));
+    assert!(created.contains("bravo shares the directory") && created.contains("on alpha is on tmpfs"), "{created}");
+    for line in ["volume create data --size 4M --pool files --nodes alpha,bravo", "config lint"] {
+        let text = lab.ok(2, line);
+        assert_eq!(text.matches("alpha and bravo share the storage of pool files").count(), 1, "{text}");
+        assert!(text.contains("pool files on bravo is on tmpfs"), "{text}");
+    }
+    assert!(!lab.ok(2, "volume create apart --size 4M").contains("share"));
+}
+
+#[test]
+fn mount_that_hides_files_is_reported_for_each_new_host() {
+    let cluster = Machines::new();
+    cluster.sh(0, "mkdir -p /srv/data/lost+found");
+    (1..3).for_each(|side| drop(cluster.sh(side, "mkdir /srv/data && echo rows >/srv/data/table")));
+    for (line, expected) in [
+        ("shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/data", [false, true, false]),
+        ("shimai volume add-copy data charlie", [false, false, true]),
+    ] {
+        let text = cluster.sh(0, line);
+        assert_eq!(NAMES.map(|node| text.contains(&format!("/srv/data on {node} is not empty"))), expected, "{text}");
+    }
+}
+
+#[test]
+fn rollback_of_an_adopted_volume_names_the_move_before_and_afterwards() {
+    let lab = Lab::new();
+    lab.run(0, "volume adopt data");
+    lab.run(0, "snapshot create data first");
+    let asked = lab.nodes[0].shimai(&["snapshot", "rollback", "data", "first"]);
+    assert!(asked.err.contains("this moves data on bravo from the adopted disk"), "{asked:?}");
+    let text = lab.run(0, "snapshot rollback data first --yes");
+    assert_eq!(text.matches("has moved from the adopted disk").count(), 2, "{text}");
+    assert!(!lab.run(0, "snapshot rollback data first --yes").contains("adopted"));
 }

@@ -102,6 +102,15 @@ impl Image {
         Self::with_kernel("target/kernel-ublk", "ublk_drv", &[additional, &["ublk_drv"]].concat())
     }
 
+    /// Adds a program of the host, with its libraries. The kernel unpacks concatenated archives in order.
+    #[allow(dead_code, reason = "not every suite that includes this file adds programs")]
+    pub(crate) fn with_program(self, name: &str) -> Self {
+        let archive = pack_program(self.initrd.parent().expect("it is in a directory"), &find(name), name);
+        let mut initrd = fs::File::options().append(true).open(&self.initrd).expect("the file is ours");
+        initrd.write_all(&fs::read(archive).expect("the file is ours")).expect("the directory is writable");
+        self
+    }
+
     fn with_kernel(unpacked: &str, driver: &str, additional: &[&str]) -> Self {
         let (kernel, version, root) = installed_kernel(unpacked, driver);
         let own = tempfile::Builder::new().prefix(PREFIX).tempdir().expect("a temporary directory can be created");
@@ -135,23 +144,23 @@ impl Image {
         let initrd = dir.join("initrd");
         pack(&tree, &initrd);
         fs::remove_dir_all(&tree).expect("the directory is writable");
-        let shimai_archive = pack_shimai(dir);
+        // shimai is kept out of the initrd because it is large and few scenarios run it in a VM.
+        let shimai_archive = pack_program(dir, Path::new(SHIMAI), "shimai");
         Self { kernel, initrd, shimai_archive, _dir: own }
     }
 }
 
-/// Packs shimai into its own archive. It is kept out of the initrd because it is large and few scenarios run it in a
-/// VM.
-fn pack_shimai(dir: &Path) -> PathBuf {
-    let (tree, archive) = (dir.join("ours"), dir.join("ours.img"));
-    let libraries = libraries_of(Path::new(SHIMAI)).into_iter().map(|path| (PathBuf::from(&path), path));
-    for (from, to) in libraries.chain([(PathBuf::from(SHIMAI), "/usr/sbin/shimai".into())]) {
+/// Packs a program as `/usr/sbin/NAME` into its own archive, with its libraries.
+fn pack_program(dir: &Path, program: &Path, name: &str) -> PathBuf {
+    let (tree, archive) = (dir.join(name), dir.join(name).with_extension("img"));
+    let libraries = libraries_of(program).into_iter().map(|path| (PathBuf::from(&path), path));
+    for (from, to) in libraries.chain([(program.to_owned(), format!("/usr/sbin/{name}"))]) {
         let to = tree.join(to.trim_start_matches('/'));
         fs::create_dir_all(to.parent().expect("it is below the tree")).expect("the directory is writable");
         fs::copy(&from, &to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
     }
     // With debug information it would fill the VM's file system, which is half of its memory.
-    run(tool("strip").arg("--strip-debug").arg(tree.join("usr/sbin/shimai")));
+    run(tool("strip").arg("--strip-debug").arg(tree.join("usr/sbin").join(name)));
     pack(&tree, &archive);
     fs::remove_dir_all(&tree).expect("the directory is writable");
     archive

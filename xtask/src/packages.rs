@@ -115,6 +115,8 @@ const GROUPS: &[Group] = &[
     Group {
         steps: &["cluster"],
         packages: &[
+            ("lvm2", &["/usr/sbin/lvm", "/sbin/lvm"]),
+            ("btrfs-progs", &["/usr/sbin/mkfs.btrfs", "/sbin/mkfs.btrfs"]),
             ("snmp", &["/usr/bin/snmptrap"]),
             ("snmptrapd", &["/usr/sbin/snmptrapd"]),
             ("nginx-light", &["/usr/sbin/nginx"]),

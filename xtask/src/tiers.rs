@@ -46,6 +46,10 @@ pub(crate) const SKIP_WORKLOADS: &str = "--skip=ecosystem::workloads::";
 /// Skips the emulated tests of local devices, whose time limits would pass beside other tests. `full devices` runs them.
 pub(crate) const SKIP_DEVICES: &str = "--skip=ecosystem::local_devices::";
 
+/// The short ones of those tests, which always run.
+const EMULATED: &[&str] =
+    &["test", "--locked", "--release", "--test=cluster", "--", "--test-threads=2", "ecosystem::local_devices::smoke::"];
+
 const FMT: Step = cargo("fmt", "rustfmt", &["fmt", "--all", "--check"]);
 const MESSAGES: Step = function("messages", "po/ja.po has every message of the source, translated", messages::check);
 
@@ -117,6 +121,7 @@ pub(crate) const TEST: &[Step] = &[
     background("unit-build", "the unit tests, with debug assertions", "fencing", |_| {
         Ok(cargo_with(&[UNIT, &["--no-run"]].concat()))
     }),
+    cargo("cluster-emulated", "ublk through a restart, and LVM thin pools, on emulated kernels", EMULATED),
     cargo("xtask", "tests of these commands", &["test", "--locked", "--package", "xtask"]),
     cargo("unit", "unit tests, including those that need root", UNIT),
     cargo("cluster-alone", "the cluster tests that need an idle machine, one at a time", suites::CLUSTER_ALONE),

@@ -22,7 +22,8 @@ use nix::sys::statfs;
 use super::descriptor::{Descriptor, DescriptorKind, checked};
 use super::exclusive::{self, Exclusive};
 use super::geometry::{self, Geometry};
-use super::{holes, in_use};
+use super::zeroing::Zeroing;
+use super::{file_system_kind, holes, in_use};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -194,6 +195,9 @@ impl BlockFile {
         let geometry = geometry::measure(&descriptor, is_direct, mode.read_only).map_err(fail("measure"))?;
         let fd = descriptor.try_into_owned().expect("the descriptor has not been shared");
         let descriptor = Descriptor::store(fd, geometry.alignment, geometry.space_unit);
+        if let Some(zeroing) = geometry.thin {
+            descriptor.set_zeroing(zeroing);
+        }
         Ok(Self { path: path.to_owned(), descriptor, geometry, mode, is_direct, _exclusive: exclusive })
     }
 
@@ -355,6 +359,28 @@ impl BlockFile {
     #[must_use]
     pub fn supports_discard(&self) -> bool {
         self.geometry.supports_discard
+    }
+
+    /// Whether it is a dm-thin volume whose zeroed chunks stay unallocated.
+    #[must_use]
+    pub fn is_thin_volume(&self) -> bool {
+        self.geometry.thin.is_some()
+    }
+
+    /// Whether zeroing a range involves reading it, so that its time grows with the length.
+    #[must_use]
+    pub fn reads_to_zero(&self) -> bool {
+        matches!(self.descriptor.zeroing(), Some(Zeroing::Thin { .. } | Zeroing::InPlace))
+    }
+
+    /// Makes a preallocated file keep the space of the ranges that are zeroed from now on. It has no effect on a block
+    /// device, or on a copy-on-write file, which has no reservation to keep.
+    pub fn keep_allocated(&self) {
+        if !self.is_block_device() && !file_system_kind::is_copy_on_write(&self.descriptor) {
+            // Btrfs gives a zeroed range new space, and frees the old extent only when all of it is replaced.
+            let is_btrfs = file_system_kind::is_btrfs(&self.descriptor);
+            self.descriptor.set_zeroing(if is_btrfs { Zeroing::InPlace } else { Zeroing::Preallocated });
+        }
     }
 
     /// Whether it bypasses the page cache.

@@ -3,7 +3,9 @@
 //! An operation in flight holds a clone, so the number cannot be closed and reused for something else under it.
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
+
+use super::zeroing::Zeroing;
 
 /// The file type behind a descriptor, as far as it affects operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +56,7 @@ struct Inner {
     kind: DescriptorKind,
     alignment: Alignment,
     space_unit: u32,
+    zeroing: OnceLock<Zeroing>,
 }
 
 impl Descriptor {
@@ -61,7 +64,7 @@ impl Descriptor {
     #[must_use]
     pub fn store(fd: OwnedFd, alignment: Alignment, space_unit: u32) -> Self {
         let kind = kind_of(fd.as_fd());
-        Self(Arc::new(Inner { fd, kind, alignment, space_unit: space_unit.max(1) }))
+        Self(Arc::new(Inner { fd, kind, alignment, space_unit: space_unit.max(1), zeroing: OnceLock::new() }))
     }
 
     /// The alignment that transfers need.
@@ -95,6 +98,15 @@ impl Descriptor {
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    pub(crate) fn zeroing(&self) -> Option<Zeroing> {
+        self.0.zeroing.get().copied()
+    }
+
+    /// Chooses how the store is zeroed. The first choice stays.
+    pub(crate) fn set_zeroing(&self, zeroing: Zeroing) {
+        let _ = self.0.zeroing.set(zeroing);
     }
 
     pub(crate) fn identity(&self) -> Identity {

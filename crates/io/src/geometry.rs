@@ -9,6 +9,8 @@ use nix::sys::stat::{fstat, major, minor};
 use super::block_file::LockHolder;
 use super::buffer::{ALIGNMENT, BufferPool};
 use super::descriptor::{Alignment, Descriptor, DescriptorKind, checked};
+use super::thin;
+use super::zeroing::Zeroing;
 
 /// `BLKGETSIZE64`: size in bytes.
 const BLKGETSIZE64: libc::Ioctl = 0x8008_1272;
@@ -29,6 +31,8 @@ pub(crate) struct Geometry {
     pub(crate) space_unit: u32,
     pub(crate) is_rotational: Option<bool>,
     pub(crate) supports_discard: bool,
+    /// How to zero a thin volume.
+    pub(crate) thin: Option<Zeroing>,
 }
 
 pub(crate) fn measure(descriptor: &Descriptor, is_direct: bool, read_only: bool) -> io::Result<Geometry> {
@@ -43,7 +47,11 @@ pub(crate) fn measure(descriptor: &Descriptor, is_direct: bool, read_only: bool)
     let space_unit = if descriptor.kind() == DescriptorKind::BlockDevice { logical_block } else { 1 };
     let logical_block = logical_block.max(alignment.offset);
     let queue = queue_directory(descriptor);
+    let is_mapped = descriptor.kind() == DescriptorKind::BlockDevice
+        && queue.as_ref().is_some_and(|queue| fs::metadata(format!("{queue}/../dm")).is_ok());
+    let thin = if is_mapped && !read_only { thin::zeroing_of(fstat(descriptor)?.st_rdev) } else { None };
     let supports_discard = match descriptor.kind() {
+        _ if matches!(thin, Some(Zeroing::Thin { discard_unit: Some(_) })) => true,
         // Deallocating so that the range reads as zeroes needs the write-zeroes command. After a plain discard, the
         // contents are undefined.
         DescriptorKind::BlockDevice => {
@@ -52,7 +60,7 @@ pub(crate) fn measure(descriptor: &Descriptor, is_direct: bool, read_only: bool)
         _ => !read_only && can_punch_holes(descriptor, size),
     };
     let is_rotational = attribute(queue.as_deref(), "rotational").map(|value| value != 0);
-    Ok(Geometry { size, logical_block, alignment, space_unit, is_rotational, supports_discard })
+    Ok(Geometry { size, logical_block, alignment, space_unit, is_rotational, supports_discard, thin })
 }
 
 pub(crate) fn size_of(descriptor: &Descriptor) -> io::Result<u64> {

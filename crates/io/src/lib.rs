@@ -27,6 +27,7 @@ pub mod descriptor_limit;
 pub mod device_stack;
 mod exclusive;
 pub mod file_system;
+pub mod file_system_kind;
 pub mod files;
 mod geometry;
 pub mod holes;
@@ -50,11 +51,13 @@ pub mod store_identity;
 pub mod task;
 pub mod tcp;
 pub mod terminal;
+mod thin;
 pub mod ublk;
 pub mod unix;
 pub mod veth;
 pub mod wake;
 pub mod watchdog;
+mod zeroing;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]

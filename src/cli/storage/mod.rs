@@ -192,7 +192,14 @@ fn confirm(common: &Common, command: &StorageArguments) -> Outcome<()> {
         _ => return Ok(Ok(())),
     };
     let found = fetch_view(common, false)?.and_then(|view| select(view, Some(name)));
-    Ok(found.and_then(|_| require_confirmation(&[warning], "Continue?", again)))
+    let mut warnings = vec![warning];
+    for volume in found.iter().flatten().filter(|_| matches!(command, StorageArguments::Snapshot(_))) {
+        for copy in volume.copies.iter().filter(|copy| copy.is_adopted) {
+            let (node, path, pool) = (&copy.node, &copy.path, &volume.pool);
+            warnings.push(format!("this moves {name} on {node} from the adopted disk {path} to pool {pool}"));
+        }
+    }
+    Ok(found.and_then(|_| require_confirmation(&warnings, "Continue?", again)))
 }
 
 /// Prints what a `list` or `show` command asks for.

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::risks::{Risk, hazards, warning_line};
 use super::{Backend, PoolStorage};
 use crate::cluster::catalog::{self, CatalogError, PoolCommand, PoolKind};
+use crate::cluster::commands::Hazard;
 use crate::control::Response;
 use crate::daemon::error::RequestError;
 use crate::daemon::node::Node;
@@ -23,6 +25,8 @@ use crate::manager::Manager;
 pub(in crate::daemon) const TOPIC: &str = "pool-setup";
 /// The timeout of that call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Its timeout if the reply only adds warnings.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request to one node about a pool that may not be in the catalog. The reply is a [`SetupState`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -38,13 +42,16 @@ enum SetupAction {
     SetUp,
     /// Removes a directory's marker.
     Release,
+    /// Looks for risks. Release 0.2.0 refuses it.
+    Inspect,
 }
 
-/// Whether a pool was ready for use on a node before the request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Whether a pool was ready for use on a node before the request, or what an inspection has found.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::daemon) enum SetupState {
     Ready,
     NotSetUp,
+    Inspected(Vec<Risk>),
 }
 
 impl SetupRequest {
@@ -53,6 +60,7 @@ impl SetupRequest {
         let state = node.try_manager().ok_or("the cluster manager is not running")?.consensus().latest();
         let storage = PoolStorage::with_kind(node.state_dir(), state.catalog(), &self.pool, self.kind);
         let is_ready = match (storage.backend()?, self.action) {
+            (_, SetupAction::Inspect) => return Ok(SetupState::Inspected(storage.risks(state.catalog(), node.name()))),
             (Backend::Directory(pool), SetupAction::Release) => pool.unmark().map(|()| true)?,
             (Backend::Lvm(_), SetupAction::Release) => true,
             (Backend::Directory(pool), _) => refuse_replicated(node, &pool.path).and_then(|()| pool.check())?,
@@ -75,6 +83,15 @@ impl SetupRequest {
         for node in nodes.iter().filter(|node| catalog::is_online(&state, node)) {
             let _ = self.send(manager, node, SetupAction::Release).await;
         }
+    }
+}
+
+/// Asks a node for the hazards of a pool there.
+pub(super) async fn inspect(manager: Arc<Manager>, pool: String, kind: PoolKind, node: String) -> Vec<Hazard> {
+    let request = SetupRequest { pool, kind, action: SetupAction::Inspect };
+    match member_calls::ask(&manager, &node, TOPIC, &request, INSPECT_TIMEOUT).await {
+        Ok(SetupState::Inspected(risks)) => risks.iter().map(|risk| risk.hazard(&request.pool, &node)).collect(),
+        _ => Vec::new(),
     }
 }
 
@@ -111,7 +128,7 @@ pub(in crate::daemon) async fn perform(
     Ok(())
 }
 
-async fn create(manager: &Manager, name: &str, kind: PoolKind, nodes: &[String]) -> Result<String, CatalogError> {
+async fn create(manager: &Arc<Manager>, name: &str, kind: PoolKind, nodes: &[String]) -> Result<String, CatalogError> {
     let state = manager.writable_state().await?;
     let plan = catalog::plan_pool(&state, name, &kind, nodes)?;
     let request = SetupRequest { pool: name.to_owned(), kind: plan.kind.clone(), action: SetupAction::Check };
@@ -124,15 +141,26 @@ async fn create(manager: &Manager, name: &str, kind: PoolKind, nodes: &[String])
     if unprepared.is_empty() && !plan.changes_catalog {
         return Err(CatalogError::new(format!("pool {name} already exists")).next("pool list"));
     }
+    let mut lines = vec![format!("pool {name} is ready on {}", plan.nodes.join(", "))];
     for node in &unprepared {
-        if let Err(error) = request.send(manager, node, SetupAction::SetUp).await {
-            request.release(manager, &unprepared).await;
-            return Err(error);
+        match request.send(manager, node, SetupAction::SetUp).await {
+            // The marker has appeared since the check, so another node has written it.
+            Ok(SetupState::Ready) => lines.push(format!(
+                "WARNING: {node} shares the directory of pool {name} with another node, so one failure can destroy both \
+                 copies; give each node its own disk"
+            )),
+            Ok(_) => {}
+            Err(error) => {
+                request.release(manager, &unprepared).await;
+                return Err(error);
+            }
         }
     }
     // If the outcome is unknown, the markers must stay, because the pool may exist.
     manager.update_catalog(|edit| catalog::create_pool(edit, name, &kind, nodes)).await?;
-    Ok(format!("pool {name} is ready on {}", plan.nodes.join(", ")))
+    let found = hazards(manager, |pool, _| pool == name).await;
+    lines.extend(found.iter().map(warning_line));
+    Ok(lines.join("\n"))
 }
 
 async fn delete(manager: &Manager, name: &str) -> Result<String, CatalogError> {

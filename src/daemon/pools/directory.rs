@@ -1,13 +1,14 @@
 //! A pool of preallocated files in a directory.
 //!
-//! The free space excludes what the existing volumes can still consume: the holes that trims have punched, and the
-//! extents that they share with snapshots. On the file system of the cluster log it also excludes a reserve.
+//! The free space excludes what the existing volumes can still consume: their holes, and the extents that they share
+//! with snapshots. On Btrfs and on the file system of the cluster log it also excludes a reserve.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
@@ -16,19 +17,20 @@ use nix::unistd::{AccessFlags, access, geteuid};
 
 use super::{Backend, Contents, MIB, PoolStorage, check_room, copy, extended_bytes, failed, volume_label};
 use crate::cluster::catalog::{DEFAULT_POOL, Disk, DiskId, PoolUsage};
+use crate::engine::pool_file::{DEFAULT_DIRECTORY, MARKER, id_in_name};
 use crate::io::descriptor::Descriptor;
-use crate::io::{holes, reflink};
+use crate::io::file_system_kind::{self, FileSystemId};
+use crate::io::{clock, holes, reflink};
 
-/// The file that marks a directory as a pool, and contains the pool's name. Without it, the directory is probably the
-/// mount point of a file system that is not mounted.
-pub(super) const MARKER: &str = ".shimai-pool";
+/// How long the start of a volume may spend on allocating holes. The rest stays subtracted from the free space.
+const RESERVATION_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Held from the check for free space until the space is allocated.
 static ALLOCATION: Mutex<()> = Mutex::new(());
 
 /// The directory of the pool `default`. It is outside the cluster's store, which `cluster destroy` and recovery replace.
 pub(super) fn default_path(state_dir: &Path) -> PathBuf {
-    state_dir.join("pools").join(DEFAULT_POOL)
+    state_dir.join(DEFAULT_DIRECTORY)
 }
 
 /// The space that stays free for the cluster log on a file system of `total` bytes.
@@ -82,11 +84,17 @@ impl DirectoryPool<'_> {
         }
         self.create_directory()?;
         let marker = self.path.join(MARKER);
+        // Writing the temporary file would follow a link that another user of the directory has left under its name.
+        let temporary = marker.with_extension("new");
+        remove_if_present(&temporary).map_err(failed("remove", &temporary))?;
         crate::io::files::replace(&marker, format!("{}\n", self.name).as_bytes()).map_err(failed("write", &marker))
     }
 
-    /// Removes this pool's marker. The directory stays.
+    /// Removes this pool's marker. It stays while the directory has disks, which may belong to another cluster.
     pub(super) fn unmark(&self) -> Result<(), String> {
+        if fs::read_dir(&self.path).into_iter().flatten().flatten().any(|entry| disk_id(&entry).is_some()) {
+            return Ok(());
+        }
         let marker = self.path.join(MARKER);
         match self.marked_name() {
             Some(name) if name == self.name => remove_if_present(&marker).map_err(failed("remove", &marker)),
@@ -124,35 +132,74 @@ impl DirectoryPool<'_> {
     pub(super) fn usage(&self) -> Result<PoolUsage, String> {
         self.check_reachable()?;
         // The default pool's directory is created with its first disk.
-        let path = if self.path.exists() { &self.path } else { &self.storage.state_dir };
-        let found = statvfs(path).map_err(failed("read", path))?;
-        let total = found.blocks().saturating_mul(found.fragment_size());
-        let available = found.blocks_available().saturating_mul(found.fragment_size());
-        let device = device_of(path);
-        let state_dir = &self.storage.state_dir;
-        let holds_log = device_of(&state_dir.join("cluster")).or_else(|| device_of(state_dir)) == device;
+        let path = self.path.ancestors().find(|it| it.exists()).unwrap_or(&self.path);
+        let (total, available) = self.space(path).map_err(failed("read", path))?;
         let mut usage = PoolUsage::default();
         usage.has_fast_snapshots = reflink::is_supported(path);
-        let promised = self.promised_bytes(device, usage.has_fast_snapshots)?;
-        usage.total = total.saturating_sub(if holds_log { reserve(total) } else { 0 });
-        usage.free = available.saturating_sub(promised).saturating_sub(total - usage.total);
+        let promised = self.promised_bytes(FileSystemId::of(path), usage.has_fast_snapshots)?;
+        (usage.total, usage.free) = (total, available.saturating_sub(promised));
         usage.used_percent =
             (100 - u128::from(usage.free.min(usage.total)) * 100 / u128::from(usage.total.max(1))) as u8;
         usage.reads_zeroes = true;
         Ok(usage)
     }
 
-    /// The space that the volumes of all pools on the file system `device` can still consume.
-    fn promised_bytes(&self, device: Option<u64>, has_reflinks: bool) -> Result<u64, String> {
+    /// The total and the available bytes of the file system of `path`, without the reserves.
+    fn space(&self, path: &Path) -> io::Result<(u64, u64)> {
+        let (found, state_dir) = (statvfs(path)?, &self.storage.state_dir);
+        let total = found.blocks().saturating_mul(found.fragment_size());
+        let available = found.blocks_available().saturating_mul(found.fragment_size());
+        let log = FileSystemId::of(&state_dir.join("cluster")).or_else(|| FileSystemId::of(state_dir));
+        let for_log = if log == FileSystemId::of(path) { reserve(total) } else { 0 };
+        // Small writes split preallocated extents, and Btrfs takes the space for their records from the same supply.
+        let for_metadata = if File::open(path).is_ok_and(file_system_kind::is_btrfs) { total / 20 } else { 0 };
+        Ok((total.saturating_sub(for_log + for_metadata), available.saturating_sub(for_log + for_metadata)))
+    }
+
+    /// Allocates the holes of a volume's disk, which release 0.2.0 punched for trims and resyncs. It changes no data.
+    pub(super) fn restore_reservation(&self, disk: &Disk) -> io::Result<()> {
+        if self.storage.snapshots.contains(&disk.id) {
+            return Ok(());
+        }
+        let path = self.file(disk);
+        if file_system_kind::is_copy_on_write(File::open(&path)?) {
+            return Err(io::Error::other("it is a copy-on-write file on Btrfs; run `shimai lint`"));
+        }
+        let missing = unallocated_bytes(&path, false)?;
+        if missing == 0 {
+            return Ok(());
+        }
+        if missing > self.space(&self.path)?.1 {
+            return Err(Errno::ENOSPC.into());
+        }
+        let file = File::options().write(true).open(&path)?;
+        let deadline = clock::now() + RESERVATION_TIME_MAX;
+        // XFS needs free space for a whole request, even for the parts that are allocated.
+        let (descriptor, mut at) = (Descriptor::from(file.try_clone()?), 0);
+        while let Some(hole) = holes::find(&descriptor, at..u64::MAX, 1)?.pop() {
+            if clock::now() > deadline {
+                return Err(ErrorKind::TimedOut.into());
+            }
+            at = hole.end;
+            let (start, bytes) = (hole.start.cast_signed(), (hole.end - hole.start).cast_signed());
+            match fallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, start, bytes) {
+                Err(Errno::EOPNOTSUPP) => break,
+                result => result?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The space that the volumes of all pools on a file system can still consume.
+    fn promised_bytes(&self, file_system: Option<FileSystemId>, has_reflinks: bool) -> Result<u64, String> {
         let mut promised = 0_u64;
         for name in self.storage.kinds.keys() {
             let Ok(Backend::Directory(DirectoryPool { path, .. })) = self.storage.backend_of(name) else { continue };
-            if device_of(&path) != device {
+            if FileSystemId::of(&path) != file_system {
                 continue;
             }
             for entry in fs::read_dir(&path).map_err(failed("read", &path))?.flatten() {
-                let id = entry.file_name().to_str().and_then(id_in_name);
-                if id.is_some_and(|id| !self.storage.snapshots.contains(&id)) {
+                if disk_id(&entry).is_some_and(|id| !self.storage.snapshots.contains(&id)) {
                     // A disk that has just been removed consumes nothing.
                     promised = promised.saturating_add(unallocated_bytes(&entry.path(), has_reflinks).unwrap_or(0));
                 }
@@ -161,7 +208,7 @@ impl DirectoryPool<'_> {
         Ok(promised)
     }
 
-    fn file(&self, disk: &Disk) -> PathBuf {
+    pub(super) fn file(&self, disk: &Disk) -> PathBuf {
         self.path.join(format!("{}-{}.img", volume_label(disk, |it| it == '_'), disk.id))
     }
 
@@ -188,6 +235,7 @@ impl DirectoryPool<'_> {
         let allocation = ALLOCATION.lock().unwrap_or_else(PoisonError::into_inner);
         check_room(self.name, self.usage()?.free, bytes)?;
         let file = create_new(&path)?;
+        file_system_kind::set_copy_on_write(&file, false).map_err(failed("create", &path))?;
         let source = match contents {
             Contents::CopyOf { disk, bytes } => Some((Path::new(&disk.path), bytes)),
             Contents::Blank => None,
@@ -227,7 +275,10 @@ impl DirectoryPool<'_> {
             self.remove(new)?;
             let (source, partial) = (self.file(of), self.partial_file(new));
             let origin = File::open(&source).map_err(failed("open", &source))?;
-            let cloned = reflink::clone(&origin, &create_new(&partial)?, 0).map_err(failed("clone", &source));
+            let file = create_new(&partial)?;
+            // Btrfs clones only between two files that are both overwritten in place, or both not.
+            let matched = file_system_kind::set_copy_on_write(&file, file_system_kind::is_copy_on_write(&origin));
+            let cloned = matched.and_then(|()| reflink::clone(&origin, &file, 0)).map_err(failed("clone", &source));
             cloned.and_then(|()| sync(&partial)).inspect_err(|_| drop(self.remove(new)))?;
             fs::rename(&partial, self.file(new)).map_err(failed("rename", &partial))?;
         }
@@ -252,6 +303,12 @@ impl DirectoryPool<'_> {
         for path in [self.partial_file(disk), self.file(disk)] {
             match fs::symlink_metadata(&path) {
                 Ok(found) if found.is_file() => {
+                    if path == self.file(disk) && is_locked(&path) {
+                        let path = path.display();
+                        return Err(format!(
+                            "cannot remove {path}: a resource or another program has locked it; stop that first"
+                        ));
+                    }
                     remove_if_present(&path).map_err(failed("remove", &path))?;
                     sync(&self.path)?;
                 }
@@ -267,14 +324,9 @@ impl DirectoryPool<'_> {
     }
 }
 
-/// The id in the name of a finished or partial disk.
-fn id_in_name(name: &str) -> Option<DiskId> {
-    let (_, id) = name.strip_suffix(".partial").unwrap_or(name).strip_suffix(".img")?.rsplit_once('-')?;
-    u64::from_str_radix(id, 16).ok().filter(|_| id.len() == 16).map(DiskId)
-}
-
-fn device_of(path: &Path) -> Option<u64> {
-    fs::metadata(path).ok().map(|found| found.dev())
+/// The id of the finished or partial disk that a directory entry names.
+fn disk_id(entry: &fs::DirEntry) -> Option<DiskId> {
+    entry.file_name().to_str().and_then(id_in_name).map(DiskId)
 }
 
 /// The new space that overwriting a whole file would take.
@@ -287,6 +339,11 @@ fn unallocated_bytes(path: &Path, has_reflinks: bool) -> io::Result<u64> {
     // If the file system cannot list extents, all of them may be shared.
     let shared = if has_reflinks { reflink::shared_bytes(&File::open(path)?).unwrap_or(allocated) } else { 0 };
     Ok(found.len().saturating_sub(allocated.saturating_sub(shared)))
+}
+
+/// Whether a replica has the file attached, under any path and in any daemon.
+fn is_locked(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
 }
 
 fn create_new(path: &Path) -> Result<File, String> {

@@ -65,21 +65,28 @@ impl LvmPool<'_> {
         found.into_iter().find(|it| it.is_thin_pool).ok_or_else(|| format!("{name} is not a thin pool"))
     }
 
-    /// Fails unless the pool can take `bytes` more. A thin pool may be overcommitted until it is nearly full.
+    /// Fails unless the pool can take `bytes` more. A thin pool may be overcommitted until it is nearly full, unless it
+    /// skips zeroing: a resync then allocates the whole disk.
     fn check_room(&self, bytes: u64) -> Result<PoolUsage, String> {
         let usage = self.usage()?;
-        if !usage.is_thin {
-            check_room(self.name, usage.free, bytes)?;
-        } else if usage.used_percent >= THIN_PERCENT_MAX {
+        if usage.is_thin && usage.used_percent >= THIN_PERCENT_MAX {
             let (name, percent) = (self.name, usage.used_percent);
             return Err(format!(
                 "the thin pool of {name} is {percent}% full; extend it with lvextend, or delete snapshots"
             ));
         }
+        if !usage.reads_zeroes {
+            check_room(self.name, usage.free, bytes)?;
+        }
         Ok(usage)
     }
 
-    fn qualified(&self, volume: &str) -> String {
+    /// Lists the logical volumes of the group, if LVM can report them.
+    pub(super) fn all_volumes(&self) -> Option<Vec<LogicalVolume>> {
+        lvm_report::logical_volumes(&report("lvs", lvm_report::VOLUME_COLUMNS, &[self.group]).ok()?).ok()
+    }
+
+    pub(super) fn qualified(&self, volume: &str) -> String {
         format!("{}/{volume}", self.group)
     }
 
@@ -115,14 +122,16 @@ impl LvmPool<'_> {
         contents: Contents<'_>,
         progress: &dyn Fn(u64) -> bool,
     ) -> Result<PathBuf, String> {
-        let reads_zeroes = self.check_room(bytes)?.reads_zeroes;
+        let is_snapshot = self.thin_pool.is_some()
+            && matches!(contents, Contents::CopyOf { disk: source, .. } if source.pool == disk.pool);
+        let reads_zeroes = self.check_room(if is_snapshot { 0 } else { bytes })?.reads_zeroes;
         let (name, tag, size) = (partial_name(disk), tag(disk), format!("{bytes}b"));
         let device = self.device(&name);
         let create = |how: &[&str]| {
             lvm(&[&["lvcreate", "--yes", "--activate", "y", "--name", &name, "--addtag", &tag], how].concat())
         };
         match (self.thin_pool, contents) {
-            (Some(_), Contents::CopyOf { disk: source, .. }) if source.pool == disk.pool => {
+            (_, Contents::CopyOf { disk: source, .. }) if is_snapshot => {
                 create(&["--setactivationskip", "n", "--snapshot", &self.qualified(&volume_name(source))])?;
                 let current = File::open(&device).and_then(|mut file| file.seek(SeekFrom::End(0)));
                 if current.map_err(failed("read", &device))? < bytes {

@@ -14,6 +14,7 @@ mod copy;
 mod directory;
 mod lvm;
 mod lvm_report;
+mod risks;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -28,6 +29,7 @@ use crate::control::split_brain::size;
 
 pub(super) use self::commands::{SetupRequest, TOPIC as SETUP_TOPIC, perform};
 pub(super) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_usage, measure, usage_on};
+pub(super) use self::risks::{hazards, warning_line};
 
 const MIB: u64 = 1 << 20;
 
@@ -181,11 +183,17 @@ impl PoolStorage {
         on_backend!(self.backend_owning(disk)?, pool => pool.extend(disk, bytes))
     }
 
-    /// Makes the device of a disk in any pool available. Only logical volumes need that.
+    /// Prepares a disk in any pool for use: activates a logical volume, or restores the reservation of a file.
     pub(super) fn activate(&self, disk: &Disk) -> Result<(), String> {
         match disk.pool.as_deref().map(|pool| self.backend_of(pool)).transpose()? {
             Some(Backend::Lvm(pool)) => pool.activate(disk),
-            Some(Backend::Directory(_)) | None => Ok(()),
+            Some(Backend::Directory(pool)) => {
+                if let Err(error) = pool.restore_reservation(disk) {
+                    tracing::warn!("cannot reserve the space of {}: {error}", disk.path);
+                }
+                Ok(())
+            }
+            None => Ok(()),
         }
     }
 

@@ -6,8 +6,9 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 
 use tempfile::TempDir;
 
-use super::directory::{MARKER, reserve};
+use super::directory::reserve;
 use super::*;
+use crate::engine::pool_file::MARKER;
 use crate::metadata::layout::{Format, Layout, Placement, Striping};
 
 /// A pool `files` in a temporary directory, beside the state directory.
@@ -232,4 +233,46 @@ fn logical_volume_name_has_no_part_that_lvm_reserves() {
     let mut disk = disk(1);
     disk.volume = "my_tdata".into();
     assert_eq!(lvm::volume_name(&disk), "shimai-my-tdata-0000000000000001");
+}
+
+#[test]
+fn disk_that_is_attached_under_another_path_is_not_removed() {
+    let fixture = Fixture::new();
+    let (disk, link) = (fixture.build(1, 7), fixture.dir.path().join("link"));
+    std::os::unix::fs::symlink(&disk.path, &link).unwrap();
+    let attached = fs::File::open(link).unwrap();
+    attached.lock().unwrap();
+    assert!(fixture.storage.remove(&disk).unwrap_err().contains("has locked it"));
+    assert_eq!(fixture.names(), [FIRST]);
+    attached.unlock().unwrap();
+    fixture.storage.remove(&disk).unwrap();
+    assert_eq!(fixture.names(), [""; 0]);
+}
+
+#[test]
+fn marker_stays_while_the_directory_has_disks_and_overwrites_no_other_file() {
+    let fixture = Fixture::new();
+    let Ok(Backend::Directory(pool)) = fixture.storage.backend() else { panic!("it is a directory pool") };
+    let disk = fixture.build(1, 7);
+    pool.unmark().unwrap();
+    fixture.storage.remove(&disk).unwrap();
+    pool.unmark().unwrap();
+    assert!(!fixture.path(MARKER).exists());
+    fs::write(fixture.path("foreign"), "rows").unwrap();
+    std::os::unix::fs::symlink("foreign", fixture.path(".shimai-pool.new")).unwrap();
+    pool.set_up().unwrap();
+    assert_eq!(fs::read_to_string(fixture.path("foreign")).unwrap(), "rows");
+}
+
+#[test]
+fn activation_allocates_the_holes_of_a_volume_but_not_of_a_snapshot() {
+    let mut fixture = Fixture::new();
+    fixture.storage.snapshots.insert(DiskId(1));
+    let disk = fixture.build(1, 7);
+    let (data, allocated) = (fs::read(&disk.path).unwrap(), || fs::metadata(&disk.path).unwrap().blocks() * 512);
+    fixture.storage.activate(&disk).unwrap();
+    assert!(allocated() <= 2 * MIB);
+    fixture.storage.snapshots.clear();
+    fixture.storage.activate(&disk).unwrap();
+    assert!(allocated() >= 4 * MIB && fs::read(&disk.path).unwrap() == data);
 }

@@ -247,6 +247,10 @@ fn flush(path: &Path) -> Result<u64, String> {
         if !is_file {
             return Ok(0);
         }
+        // Btrfs also shares the extents that were never written. The free space excludes those that are shared already.
+        if crate::io::file_system_kind::is_btrfs(&file) {
+            return Ok(length.saturating_sub(crate::io::reflink::shared_bytes(&file)?));
+        }
         let holes = holes::find(&file.into(), 0..length, usize::MAX)?;
         Ok(length - holes.iter().map(|hole| hole.end - hole.start).sum::<u64>())
     };

@@ -17,6 +17,7 @@ pub(super) mod show;
 pub(super) mod users;
 mod volume;
 mod wait;
+mod warnings;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -133,6 +133,15 @@ pub(in crate::daemon) struct Host {
     minors: Vec<u32>,
     ports: Vec<u16>,
     cannot_grow_ext4: bool,
+    /// Whether the mount point is not empty.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_files: bool,
+}
+
+/// Whether a node replies that a directory is not empty there.
+pub(super) async fn has_files_in(manager: &Manager, node: &str, directory: &str) -> bool {
+    let needs = Needs { directory: Some(directory.into()), ..Needs::default() };
+    member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await.is_ok_and(|host| host.has_files)
 }
 
 /// What decides between the file systems, for some nodes.
@@ -218,6 +227,7 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, String>) -> 
     }
     host.objection = host.objection.or_else(|| port_objection(node, needs));
     host.cannot_grow_ext4 = effective_capabilities() & EXT4_GROWTH_CAPABILITY == 0;
+    host.has_files = needs.directory.as_ref().is_some_and(|it| super::warnings::has_files(Path::new(it)));
     let own = volumes::defined_names(node);
     let running = node.names().into_iter().filter(|name| own.binary_search(name).is_err());
     let mut resources: Vec<Resource> = running.filter_map(|name| Some(node.find(&name)?.resource())).collect();

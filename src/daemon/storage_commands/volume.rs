@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::probe::{self, Needs};
 use super::users::{self, Action};
 use super::wait::{Waiter, has_reached};
+use super::warnings::PlacementCheck;
 use super::{adopt, copies, unsupported};
 use crate::cluster::catalog::{
     self, CatalogError, Edit, MountState, NewVolume, NodeOffers, OperationKind, Origin, Source, Volume, VolumeCommand,
@@ -40,7 +41,8 @@ pub(super) async fn perform(
     check_is_not_in_files(&manager, &state, &command)?;
     let run =
         |name| Run { manager: Arc::clone(&manager), waiter: Waiter { node, out, name, before: Arc::clone(&state) } };
-    let lines = match &command {
+    let placement = PlacementCheck::begin(&manager, &state, &command).await;
+    let mut lines = match &command {
         VolumeCommand::Create { volume, size } => {
             run(&volume.name).create(volume, Origin::Blank { size: *size }).await?
         }
@@ -61,6 +63,9 @@ pub(super) async fn perform(
         VolumeCommand::Dump { name } => vec![dump(&state, name)?],
         _ => return Err(unsupported()),
     };
+    if let Some(placement) = placement {
+        lines.extend(placement.warnings(&manager).await);
+    }
     for line in lines {
         out.send(Response::Text(line)).await;
     }

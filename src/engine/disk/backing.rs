@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::pool_file;
 use super::store_watch::StoreWatch;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::engine::specification::BackingPaths;
@@ -46,6 +47,9 @@ impl OpenStores {
         use ConfigurationRefusal as C;
         let data = open(&paths.data, direct, Claim::Whole, timeout)
             .map_err(|error| refusal(&error, C::CannotOpenDisk, C::DiskClaimed))?;
+        if pool_file::is_in_pool(&paths.data) {
+            data.keep_allocated();
+        }
         let metadata = match &paths.metadata {
             Some(path) => Some(
                 open(path, direct, slot_claim(paths.slot), timeout)

@@ -216,6 +216,11 @@ impl LocalDisks {
         self.disks.get(volume).and_then(Option::as_ref).is_some_and(|disk| disk.data.supports_discard())
     }
 
+    /// Whether any disk reads the ranges that it zeroes, so that a large trim takes seconds.
+    pub(in crate::engine) fn reads_to_zero(&self) -> bool {
+        self.disks.iter().flatten().any(|disk| disk.data.reads_to_zero())
+    }
+
     /// Returns the descriptor of a volume's data store if that is a regular file and not a block device.
     pub(in crate::engine) fn regular_file(&self, volume: usize) -> Option<Descriptor> {
         let data = &self.disks.get(volume)?.as_ref()?.data;

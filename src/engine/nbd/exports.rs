@@ -95,8 +95,10 @@ impl Exports<'_> {
             block_bytes_min: if self.allows_two_primaries() { SECTOR_BYTES as u32 } else { 1 },
             rotational: self.disks.is_rotational(volume),
             // A trimmed range reads as zeroes on both replicas. Trim gains nothing if the zeroes would have to be
-            // written.
-            may_trim: self.disks.has_fast_zeroes(volume),
+            // written, and on the thin volume of a peer they could fill the pool.
+            may_trim: self.disks.has_fast_zeroes(volume)
+                && (self.disks.data(volume).is_none_or(|disk| !disk.is_thin_volume())
+                    || self.resource.peers_stay_thin()),
             may_write_zeroes: true,
             multi_conn: true,
             contexts: Context::ALL.into_iter().chain(bitmaps(self.resource.checkpoints(volume).keys())).collect(),

@@ -156,7 +156,7 @@ impl ResourceLoop {
             }
         }
         let has_checkpoints = !self.spec.settings.volumes.is_empty() && !self.resource.checkpoints(VOLUME).is_empty();
-        self.nbd.zeroing.is_limited = has_checkpoints || self.volume_snapshots.has_copied;
+        self.nbd.zeroing.is_limited = has_checkpoints || self.volume_snapshots.has_copied || self.disks.reads_to_zero();
     }
 
     /// Ends the threads of snapshots whose last client has gone.

@@ -52,7 +52,11 @@ pub(in crate::replica) fn own_features(settings: &PeerSettings, is_managed: bool
     let protocol_max = settings.version_max;
     let managed = if is_managed { Features::GRANTS } else { Features::NONE };
     let packed = if settings.compresses_resync { Features::LZ4 } else { Features::NONE };
-    let always = Features::OURS.with(Features::LAST_DISK).with(Features::REPAIR).with(Features::UNORDERED_WRITES);
+    let always = Features::OURS
+        .with(Features::LAST_DISK)
+        .with(Features::REPAIR)
+        .with(Features::UNORDERED_WRITES)
+        .with(Features::THIN_ZEROES);
     ConnectionFeatures { protocol_min: PROTOCOL_MIN, features: always.with(managed).with(packed), protocol_max }
 }
 

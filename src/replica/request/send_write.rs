@@ -24,6 +24,16 @@ impl Resource {
         }
     }
 
+    /// Whether no connected peer would write a trimmed range to a thin volume as data.
+    pub(crate) fn peers_stay_thin(&self) -> bool {
+        self.peers.indices().all(|peer| {
+            // A link has no features until its handshake has agreed on them.
+            let is_negotiated = self.has_feature(peer, Features::TRIM);
+            self.peers[peer].digests.integrity.is_none()
+                && (!is_negotiated || self.has_feature(peer, Features::THIN_ZEROES))
+        })
+    }
+
     /// Chooses the packet type for zeroes. Both replicas must read as zeroes afterwards, so a discard is sent as
     /// write-zeroes with unmap. Kernel DRBD cannot accept that packet with `data-integrity-alg`, and gets data.
     fn zero_packet(&self, peer: PeerIndex, unmap: bool) -> ZeroPacket {

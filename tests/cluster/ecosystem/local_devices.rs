@@ -1,6 +1,7 @@
 //! Local block devices on the kernel's ublk and NBD drivers, with both daemons in one emulated machine.
 //!
 //! The steps are functions of `tests/tools/kernel/devices`. ublk runs on Linux 6.12, and NBD on Debian's default kernel.
+//! Those for LVM thin pools are in `tests/tools/kernel/thin`.
 
 use super::image::Image;
 use super::machine::{Hardware, Machine, Place};
@@ -25,10 +26,17 @@ const COUNTED_TIME: Hardware = Hardware {
     command_timeout: Duration::from_secs(1800),
 };
 
-/// A machine with a connected pair, whose devices have one front end.
+/// Like [`COUNTED_TIME`] with 1 ns for each instruction, and with memory for a RAM disk.
+const FAST_COUNTED_TIME: Hardware = Hardware {
+    arguments: &["-accel", "tcg", "-icount", "shift=0", "-cpu", "Westmere", "-m", "1024"],
+    command_timeout: Duration::from_secs(1800),
+};
+
+/// A machine in which a script has set up its daemons.
 struct Guest {
     machine: Machine,
-    front_end: &'static str,
+    /// The script and its arguments before the step.
+    script: String,
     _network: Network,
     _dir: TempDir,
 }
@@ -39,25 +47,31 @@ impl Guest {
     }
 
     fn boot_on(hardware: Hardware, front_end: &'static str) -> Self {
+        let image = if front_end == "ublk" { Image::with_ublk(&[]) } else { Image::build() };
+        Self::boot_image(hardware, &image, format!("devices {front_end}"))
+    }
+
+    fn boot_image(hardware: Hardware, image: &Image, script: String) -> Self {
         let (network, dir) = (Network::new(0), TempDir::with_prefix(PREFIX).unwrap());
         run(inside(&network.hub, "ip").args(["tuntap", "add", "tap0", "mode", "tap"]));
         ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&dir.path().join(name), 64 << 20));
-        let image = if front_end == "ublk" { Image::with_ublk(&[]) } else { Image::build() };
         let place = Place { namespace: network.hub.clone(), interface: "tap0".into(), address: "10.77.0.4/24".into() };
-        let machine = Machine::power_on_with(hardware, "delta", &image, dir.path(), place);
+        let machine = Machine::power_on_with(hardware, "delta", image, dir.path(), place);
         machine.wait_until_ready();
-        machine.put("/sbin/devices", &std::fs::read(repo_path("tests/tools/kernel/devices")).unwrap());
-        let guest = Self { machine, front_end, _network: network, _dir: dir };
+        for name in ["devices", "thin"] {
+            machine.put(&format!("/sbin/{name}"), &std::fs::read(repo_path("tests/tools/kernel").join(name)).unwrap());
+        }
+        let guest = Self { machine, script, _network: network, _dir: dir };
         guest.step("set_up");
         guest
     }
 
     /// Runs a function of the script. It is killed before the machine's own timeout, so that the logs can be shown.
     fn step(&self, step: &str) {
-        let command = format!("timeout -s KILL 500 devices {} {step} >/step.log 2>&1", self.front_end);
+        let command = format!("timeout -s KILL 500 {} {step} >/step.log 2>&1", self.script);
         if self.machine.try_sh(&command).exit != 0 {
             let logs = self.machine.sh("for log in /*.log; do echo \"--- $log\"; tail -n 25 $log; done");
-            panic!("{step} has failed on {}:\n{logs}\n{}", self.front_end, self.machine.log_tail());
+            panic!("`{} {step}` has failed:\n{logs}\n{}", self.script, self.machine.log_tail());
         }
     }
 
@@ -120,5 +134,33 @@ fn managed_mount_survives_an_upgrade() {
         for step in ["form_cluster", "begin_managed_load", "upgrade", "check_managed_load", "create_mounted_volume"] {
             guest.step(step);
         }
+    }
+}
+
+/// Runs steps on a cluster of three nodes with an LVM thin pool.
+fn on_thin_pool(steps: &[&str]) {
+    let image = Image::with_modules(&["dm-thin-pool", "dm-snapshot"]).with_program("lvm");
+    let guest = Guest::boot_image(FAST_COUNTED_TIME, &image, "thin".into());
+    steps.iter().for_each(|step| guest.step(step));
+}
+
+#[test]
+fn zeroed_ranges_stay_zeroes_on_thin_volumes_that_cannot_discard() {
+    on_thin_pool(&["ignored_discards", "skipped_zeroing", "external_origin"]);
+}
+
+/// The tests that `cargo xtask test` always runs.
+mod smoke {
+    use super::{Guest, on_thin_pool};
+
+    #[test]
+    fn ext4_on_ublk_survives_a_restart_of_the_daemon() {
+        let guest = Guest::boot("ublk");
+        ["begin_load", "kill_and_restart", "check_load"].iter().for_each(|step| guest.step(step));
+    }
+
+    #[test]
+    fn thin_volumes_stay_thin_through_grow_resync_restore_and_fstrim() {
+        on_thin_pool(&["stays_thin 2", "stays_thin 3"]);
     }
 }

@@ -122,7 +122,7 @@ impl InFlight {
             Operation::WriteAt { .. } => return self.write_calls(free),
             Operation::WriteZeroes { offset, .. } => {
                 let position = *offset + done as u64;
-                Call::Disk(zero(position, self.zero_part()))
+                zero(position, self.zero_part())
             }
             Operation::ReadAt { offset, buffer, .. } => {
                 let len = (buffer.len() - done).min(TRANSFER_BYTES_MAX);
@@ -216,8 +216,10 @@ impl InFlight {
     }
 }
 
-fn zero(offset: u64, (method, len): (ZeroMethod, u64)) -> DiskCall {
-    match method {
+fn zero(offset: u64, (method, len): (ZeroMethod, u64)) -> Call {
+    Call::Disk(match method {
+        // The helper thread does the work after the no-op.
+        ZeroMethod::OverwriteData => return Call::Nop,
         ZeroMethod::Punch => DiskCall::Fallocate { offset, len, mode: FallocateMode::PunchHole },
         ZeroMethod::Zero => DiskCall::Fallocate { offset, len, mode: FallocateMode::ZeroRange },
         ZeroMethod::Write => {
@@ -225,7 +227,7 @@ fn zero(offset: u64, (method, len): (ZeroMethod, u64)) -> DiskCall {
             let len = usize::try_from(len).unwrap_or(usize::MAX).min(zeroes.len());
             DiskCall::Write { start: zeroes.as_ptr(), len, offset }
         }
-    }
+    })
 }
 
 fn discard(file: &Descriptor, offset: u64, len: u64) -> DiskCall {

@@ -7,6 +7,7 @@ use super::in_flight::{InFlight, Stage, Step, ZeroMethod};
 use super::operation::{Operation, Outcome, RingError, Span};
 use crate::buffer::Chunk;
 use crate::descriptor::{DescriptorKind, owned};
+use crate::zeroing::Zeroing;
 
 /// The limit on consecutive retries without progress (EAGAIN, EINTR). Without it, a file system that always returns
 /// these would spin a CPU forever.
@@ -51,9 +52,10 @@ impl InFlight {
                     step => step,
                 }
             }
-            Operation::WriteZeroes { len, .. } => {
-                let total = *len;
+            Operation::WriteZeroes { file, offset, len, .. } => {
+                let (file, range, total) = (file.clone(), *offset..*offset + *len, *len);
                 let count = match self.zero_part() {
+                    (ZeroMethod::OverwriteData, _) => return Step::Offload(Job::OverwriteData { file, range }),
                     (ZeroMethod::Write, _) => count,
                     // `fallocate` returns 0 after handling the whole part.
                     (ZeroMethod::Punch | ZeroMethod::Zero, part) => usize::try_from(part).expect("u64 fits in usize"),
@@ -125,6 +127,14 @@ impl InFlight {
             _ if errno == libc::ECANCELED => Step::Finished(Err(self.cancellation())),
             Operation::Connect { .. } | Operation::Close { .. } => Step::Finished(Err(self.system(errno))),
             _ if is_transient(errno) => self.retry(errno),
+            // Marking extents as unwritten can need free space, which overwriting them does not.
+            Operation::WriteZeroes { file, .. }
+                if (is_unsupported(errno) || matches!(errno, libc::EINVAL | libc::ENOSPC))
+                    && (file.zeroing(), self.zero_method) == (Some(Zeroing::Preallocated), ZeroMethod::Zero) =>
+            {
+                self.zero_method = ZeroMethod::OverwriteData;
+                Step::Resubmit
+            }
             // EINVAL means that the file does not support this range or mode.
             Operation::WriteZeroes { .. }
                 if (is_unsupported(errno) || errno == libc::EINVAL) && self.zero_part().0 != ZeroMethod::Write =>

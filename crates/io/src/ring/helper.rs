@@ -4,23 +4,22 @@
 
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
 use super::operation::{OpKey, Outcome};
 use super::worker;
-use crate::descriptor::{Descriptor, checked};
+use crate::buffer::BufferPool;
+use crate::descriptor::Descriptor;
 use crate::holes;
 use crate::wake::{Mailbox, Waker};
-
-/// The ioctl that discards a range of a block device: `_IO(0x12, 119)` of linux/fs.h.
-pub(super) const BLKDISCARD: libc::Ioctl = 0x1277;
+use crate::zeroing::{discard, overwrite_data};
 
 /// A blocking request for the helper thread.
 pub(super) enum Job {
     Discard { file: Descriptor, offset: u64, len: u64 },
     FindHoles { file: Descriptor, range: Range<u64>, holes_max: usize },
+    OverwriteData { file: Descriptor, range: Range<u64> },
 }
 
 pub(super) struct Helper {
@@ -66,18 +65,14 @@ impl Drop for Helper {
 }
 
 fn serve(queue: &mpsc::Receiver<(OpKey, Job)>, results: &Mailbox<(OpKey, io::Result<Outcome>)>) {
+    let buffers = BufferPool::new();
     while let Ok((key, job)) = queue.recv() {
         let result = match job {
             Job::Discard { file, offset, len } => discard(&file, offset, len).map(|()| Outcome::Done),
             Job::FindHoles { file, range, holes_max } => holes::find(&file, range, holes_max).map(Outcome::Holes),
+            Job::OverwriteData { file, range } => overwrite_data(&file, range, &buffers).map(|()| Outcome::Done),
         };
         let posted = results.post((key, result));
         assert!(posted.is_ok(), "the mailbox has room for one result per operation in the ring");
     }
-}
-
-fn discard(file: &Descriptor, offset: u64, len: u64) -> io::Result<()> {
-    let range = [offset, len];
-    // SAFETY: the ioctl reads two 64-bit numbers during the call.
-    checked(unsafe { libc::ioctl(file.as_raw_fd(), BLKDISCARD, range.as_ptr()) }).map(drop)
 }

@@ -21,6 +21,7 @@ use super::helper::Job;
 use super::operation::{Operation, Outcome, RingError};
 use super::pinned::{FreeList, Pinned};
 use crate::descriptor::Descriptor;
+use crate::zeroing::Zeroing;
 
 /// The bit of an entry's user data that marks the linked one.
 pub(super) const LINKED: u64 = 1 << 31;
@@ -36,13 +37,24 @@ pub(super) enum Stage {
     Ready,
 }
 
-/// The method that `WriteZeroes` uses for aligned ranges. Each falls back to the next. Unaligned ends are always
-/// written.
+/// The method that `WriteZeroes` uses for aligned ranges. Unaligned ends are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ZeroMethod {
     Punch,
     Zero,
     Write,
+    /// The helper thread writes only where the range has data. It needs no alignment.
+    OverwriteData,
+}
+
+impl ZeroMethod {
+    fn first(file: &Descriptor, may_unmap: bool) -> Self {
+        match (file.zeroing(), may_unmap) {
+            (Some(Zeroing::InPlace), _) | (Some(Zeroing::Thin { .. }), true) => Self::OverwriteData,
+            (None, true) => Self::Punch,
+            _ => Self::Zero,
+        }
+    }
 }
 
 /// The next step for a flight after a completion.
@@ -81,7 +93,7 @@ pub(super) struct InFlight {
 impl InFlight {
     pub(super) fn new(operation: Operation, tag: u64, generation: u32) -> Self {
         let zero_method = match &operation {
-            Operation::WriteZeroes { may_unmap: true, .. } => ZeroMethod::Punch,
+            Operation::WriteZeroes { file, may_unmap, .. } => ZeroMethod::first(file, *may_unmap),
             _ => ZeroMethod::Zero,
         };
         Self {
@@ -180,7 +192,7 @@ impl InFlight {
         let unit = u64::from(file.space_unit());
         let unaligned = (*offset + self.done as u64) % unit;
         match self.zero_method {
-            ZeroMethod::Write => (ZeroMethod::Write, left),
+            method @ (ZeroMethod::Write | ZeroMethod::OverwriteData) => (method, left),
             _ if unaligned > 0 => (ZeroMethod::Write, left.min(unit - unaligned)),
             _ if left < unit => (ZeroMethod::Write, left),
             method => (method, left - left % unit),

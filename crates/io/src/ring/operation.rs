@@ -152,7 +152,8 @@ pub enum Operation {
         mode: FallocateMode,
     },
     /// Zeroes a range by the best method available: hole punching (if allowed), zero-range, or writing. Partly covered
-    /// device blocks are written.
+    /// device blocks are written. A thin volume is discarded instead of punched, and a file that
+    /// [keeps its space](crate::block_file::BlockFile::keep_allocated) is never punched.
     WriteZeroes {
         /// The file to zero.
         file: Descriptor,

@@ -3,6 +3,7 @@
 #[cfg(feature = "system-tests")]
 mod block_devices;
 mod readiness;
+mod zeroing;
 
 use std::collections::BTreeSet;
 use std::net::Shutdown;

@@ -5,7 +5,7 @@ use std::os::fd::RawFd;
 use std::ptr::null_mut;
 
 use crate::ring::calls::{DiskCall, SocketCall};
-use crate::ring::helper::BLKDISCARD;
+use crate::zeroing::BLKDISCARD;
 
 /// Performs a disk call, which may block.
 ///
