@@ -399,3 +399,13 @@ fn on_no_data_accessible_can_change_on_a_primary() {
     let write = fixture.write(3, 1);
     assert_eq!(fixture.replies.get(&write), None, "it waits for data");
 }
+
+#[test]
+fn peer_counts_as_staying_thin_only_with_the_feature() {
+    for (features, expected) in [(Features::THIN_ZEROES, true), (Features::NONE, false)] {
+        let mut fixture = Fixture::with_settings(settings());
+        fixture.extra_features = features;
+        fixture.complete_handshake(&EQUAL);
+        assert_eq!(fixture.resource.peers_stay_thin(), expected);
+    }
+}
