@@ -229,6 +229,17 @@ fn btrfs_pool_has_room_to_overwrite_and_trim_a_volume_with_a_snapshot() {
 }
 
 #[test]
+fn concurrent_snapshots_do_not_take_the_same_free_space() {
+    let (_file_system, lab) = lab_on_btrfs();
+    // Both nodes use this file system. Each finds room for its part before either part exists.
+    lab.ok(0, &format!("volume create data --size {}M --pool files", free_mib(&lab) * 28 / 100));
+    // The command succeeds if one part was measured before the other was taken.
+    println!("{:?}", lab.node(0).shimai(&["snapshot", "create", "data", "first"]));
+    lab.wait_for_output(0, "timeline -1", "no room to overwrite");
+    until("the space is free again", WAIT_TIMEOUT, || if free_mib(&lab) > 0 { Ok(()) } else { Err("it is full") });
+}
+
+#[test]
 fn copy_on_write_disk_on_btrfs_is_reported_and_has_snapshots_until_it_is_replaced() {
     let (_file_system, lab) = lab_on_btrfs();
     lab.ok(0, "volume create data --size 4M --pool files --nodes alpha,bravo");

@@ -28,8 +28,8 @@ use crate::cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, Poo
 use crate::control::split_brain::size;
 
 pub(super) use self::commands::{SetupRequest, TOPIC as SETUP_TOPIC, perform};
-pub(super) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_usage, measure, usage_on};
 pub(super) use self::risks::{hazards, warning_line};
+pub(super) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_usage, measure, usage_on};
 
 const MIB: u64 = 1 << 20;
 

@@ -175,7 +175,15 @@ impl PartTask {
         check_room_for_fast_snapshot(&self.origin, &usage).await?;
         self.wait_for_capture(calls).await?;
         let (pool, origin, disk) = (self.pool.clone(), self.origin.clone(), self.disk.clone());
-        blocking(move || pool.snapshot(&origin, &disk)).await
+        let path = blocking(move || pool.snapshot(&origin, &disk)).await?;
+        // Writes or another snapshot may have taken the room since the check. Measuring is slow, so writes resume first.
+        calls.reply(Ok(()));
+        let pool = self.pool.clone();
+        if !usage.is_thin && blocking(move || pool.usage()).await?.free == 0 {
+            let name = self.disk.pool.as_deref().unwrap_or_default();
+            return Err(format!("the snapshot would leave pool {name} no room to overwrite its volumes"));
+        }
+        Ok(path)
     }
 
     /// Builds a blank disk on another thread, and has the resource fill it before the pool finishes it.
