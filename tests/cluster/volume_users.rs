@@ -193,7 +193,8 @@ fn low_level_commands_leave_the_last_copy_of_a_created_volume_alone() {
     lab.wait_for_output(0, "status", "up to date on [ alpha ]");
     lab.fill("data", 7);
     let disk = lab.copies("data").remove(0);
-    lab.ok(0, "resource meta data-clone target-role=Unpromoted --wait");
+    lab.ok(0, "resource meta data-clone target-role=Unpromoted");
+    lab.wait_for_output(0, "role data", "Secondary");
     lab.ok(0, "disconnect data");
     assert!(lab.refused(0, "invalidate data").contains("alpha has the only copy that is in sync"));
     lab.ok(0, "resource disable data --wait");

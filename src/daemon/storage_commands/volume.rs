@@ -251,7 +251,7 @@ impl Run<'_> {
         let (name, before) = (self.waiter.name, &self.waiter.before);
         if before.catalog().volume(name)?.schedules.contains_key(&catalog::JobKind::Snapshot) {
             // A rollback that is refused for its users must not cancel a scheduled snapshot.
-            self.check_users(Action::Rollback, is_forced).await?;
+            users::check(self.waiter.node, name, Action::Rollback, is_forced).await?;
             crate::daemon::schedules::yield_to_rollback(self.waiter.node, name, snapshot).await?;
         }
         let offers = self.offers_for_copies(true).await?;
