@@ -19,6 +19,7 @@ use crate::cluster::state::ClusterState;
 use crate::daemon::node::Node;
 use crate::io::task::{boxed, spawn_blocking};
 use crate::manager::Manager;
+use crate::manager::consensus::CallError;
 
 /// How often a node looks for its parts while their volume does not change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -26,7 +27,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a node looks again while one of its parts is missing or incoming, or a change could not be committed.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// The longest pause after a failed transfer. The pause grows with the time that the attempt took, which may have filled a pool.
+/// The longest pause after a transfer that a disk has failed. The pause grows with the time that the attempt took, because the next
+/// one probably ends at the same bad sector or in the same full pool.
 const TRANSFER_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// Runs until the manager ends.
@@ -161,7 +163,9 @@ impl PartsTask {
         let (volume, started_at) = (&self.name, Instant::now());
         let result = Transfer { node: &self.node, manager: &self.manager, volume, disk }.run().await;
         let delay = match result {
-            Err(TransferError::Pool(_)) => (10 * started_at.elapsed()).clamp(RETRY_DELAY, TRANSFER_DELAY_MAX),
+            Err(
+                TransferError::Pool(_) | TransferError::Read { .. } | TransferError::Call(CallError::Failed { .. }),
+            ) => (10 * started_at.elapsed()).clamp(RETRY_DELAY, TRANSFER_DELAY_MAX),
             _ => RETRY_DELAY,
         };
         let problem = match result {
