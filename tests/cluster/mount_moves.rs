@@ -1,6 +1,7 @@
 //! Planned moves of a mounted volume that has containers, dirty pages, or users that cannot be ended.
 
 use crate::harness::tools::find;
+use crate::harness::wait::{LONG, until};
 use crate::volume_file_systems::Machines;
 use crate::volume_lab::NAMES;
 
@@ -94,10 +95,9 @@ fn service_stays_mounted_and_running_until_its_move_can_finish() {
     cluster.sh(primary, "findmnt /srv/data; test -e /run/app; echo after >>/srv/data/file; sync /srv/data/file");
 
     cluster.sh(primary, "kill $(pgrep -r S -x sandbox); shimai resource cleanup data-mount");
-    cluster.wait(primary, "! shimai role data | grep ^Primary");
-    let next = cluster.mounted();
+    let has_moved_to = |side: &usize| *side != primary && cluster.try_sh(*side, "test -e /run/app").is_ok();
+    let next = until("the service has moved", LONG, || (0..3).find(has_moved_to).ok_or("not yet"));
     assert_eq!(cluster.sh(next, "cat /srv/data/file"), "before\nafter\n");
-    cluster.wait(next, "test -e /run/app");
 }
 
 #[test]
@@ -130,7 +130,8 @@ fn disk_with_a_stacked_device_names_its_users_and_keeps_its_volume() {
     let refusal = standby(&cluster, primary).unwrap_err();
     assert!(refusal.contains("in use by reader (") && refusal.contains("the device /dev/loop"), "{refusal}");
     cluster.sh(primary, "echo kept >/srv/inner/file; umount /srv/inner; kill $(pgrep -r S -x reader)");
-    cluster.sh(2, "shimai resource cleanup raw");
+    cluster.wait(primary, "! pgrep -r R,S,D -x reader");
+    cluster.sh(primary, "shimai resource debug-monitor raw | grep '0 (ok)'; shimai resource cleanup raw");
     cluster.wait(1 - primary, "debugfs -R 'cat /file' /dev/shimai/data | grep kept");
 }
 
@@ -171,5 +172,5 @@ fn mount_monitor_snapshot_and_move_need_no_program_for_their_io() {
     let primary = cluster.mounted();
     cluster.sh(primary, "shimai resource debug-monitor data-mount | grep '0 (ok)'; shimai snapshot create data first");
     standby(&cluster, primary).unwrap();
-    assert_eq!(cluster.mounted(), 1 - primary);
+    cluster.sh(1 - primary, "findmnt /srv/data");
 }

@@ -25,7 +25,7 @@ use super::growth::GROWABLE;
 use super::helper::{self, Request};
 use super::mount_table::mounts;
 use super::script::{plain_environment, run_for_output, run_for_result};
-use super::volume_device::{flush_within, still_in_use};
+use super::volume_device::{flush_within, known_users, still_in_use};
 use super::{AgentHost, TENURE, loop_device};
 use shimai_cluster::agent::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
@@ -189,8 +189,8 @@ impl VolumeDisk {
             if is_late {
                 return Err(still_in_use(&device).await);
             }
-            // The kernel detaches a device that is still open only when it is closed.
-            if is_free(device.clone()).await {
+            // The kernel would detach an open device when it is closed, and its link would then lead to another volume.
+            if is_free(device.clone()).await && known_users(&device).await.is_empty() {
                 self.losetup(&["--detach", &device.to_string_lossy()], deadline).await?;
             }
             sleep(POLL_INTERVAL).await;

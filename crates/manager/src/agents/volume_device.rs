@@ -3,6 +3,7 @@
 //! The daemon creates ublk and NBD devices. All else works without it, from the device's record. I/O on a device that no
 //! daemon serves would wait and could not be killed, so such a device is failed and never read or flushed.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::call_timer::CallTimer;
-use super::device_users::{DeviceTree, describe, search};
+use super::device_users::{DeviceTree, DeviceUser, describe, search};
 use super::disk::{POLL_INTERVAL, VolumeDisk, is_free};
 use super::front_end::{DeviceReply, DeviceRequest, DeviceTarget, FrontEnd, ask};
 use super::helper::{self, FileSystemError, Request};
@@ -211,12 +212,17 @@ pub(super) async fn wait_until_free(device: &Path, limit: Duration) -> Result<()
 
 /// The failure for a device that cannot be removed, with the names of its users.
 pub(super) async fn still_in_use(device: &Path) -> AgentResult {
-    let tree = DeviceTree::of(device);
-    let text = match search(move || tree.map(|tree| tree.users(None))).await {
-        Ok(Some(users)) if !users.is_empty() => format!("{} is still in use by {}", device.display(), describe(&users)),
-        _ => format!("{} is still in use", device.display()),
+    let text = match known_users(device).await {
+        users if users.is_empty() => format!("{} is still in use", device.display()),
+        users => format!("{} is still in use by {}", device.display(), describe(&users)),
     };
     AgentResult::because(code::FAILED, text)
+}
+
+/// The users of a device. The result is empty if the search fails.
+pub(super) async fn known_users(device: &Path) -> BTreeSet<DeviceUser> {
+    let Some(tree) = DeviceTree::of(device) else { return BTreeSet::new() };
+    search(move || tree.users(None)).await.unwrap_or_default()
 }
 
 pub(super) fn no_nbd_driver() -> AgentResult {
