@@ -303,6 +303,11 @@ impl NbdClient {
             self.session.reply(slot, reply, &mut BytesMut::new());
             return;
         }
+        self.queue_reply(slot, reply);
+    }
+
+    /// Sends a reply as it is. That suits an error that the next server would give too.
+    pub(super) fn queue_reply(&mut self, slot: u32, reply: Reply) {
         let outbox = self.stream.outbox();
         for piece in self.session.reply(slot, reply, outbox.tail()) {
             outbox.push(piece);

@@ -378,7 +378,7 @@ impl NbdServer {
                     }
                     Output::Command(command) if client.writes_below_mount(&command.kind, exports) => {
                         let reason = "the cluster mounts the volume, so it is read-only for network clients";
-                        client.reply(command.slot, Reply::Error(NbdErrno::EPERM, reason.into()));
+                        client.queue_reply(command.slot, Reply::Error(NbdErrno::EPERM, reason.into()));
                     }
                     Output::Command(mut command) => {
                         client.clip_read(&mut command, exports);
