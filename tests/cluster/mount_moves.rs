@@ -103,10 +103,10 @@ fn service_stays_mounted_and_running_until_its_move_can_finish() {
 #[test]
 fn stalled_writeback_keeps_the_mount_and_its_users_until_the_node_loses_quorum() {
     let (cluster, primary) = mounted_volume("--nodes alpha,bravo");
-    start_sleeper(&cluster, primary, "user", "env -C /srv/data");
     // A monitor that met the stall first would start a recovery, and not a planned move.
     cluster.sh(2, "shimai resource op remove data-mount monitor");
-    cluster.sh(2, "shimai resource update data-mount op monitor interval=1h --wait");
+    cluster.sh(2, "shimai resource disable data-mount --wait; shimai resource enable data-mount --wait");
+    start_sleeper(&cluster, primary, "user", "env -C /srv/data");
     cluster.sh(primary, "echo kept >/srv/data/file; shimai suspend-io data");
     let refusal = standby(&cluster, primary);
     cluster.sh(primary, "shimai resume-io data");
