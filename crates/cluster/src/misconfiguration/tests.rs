@@ -258,7 +258,8 @@ fn serves(cluster: &Cluster, node_index: usize) -> bool {
 
 #[test]
 fn service_whose_mount_refuses_to_stop_keeps_running_and_moves_after_a_cleanup() {
-    let moves = ["node standby a", "resource move data b", "resource ban data a", "resource ban files a"];
+    let moves =
+        ["node standby a", "resource move data b", "resource ban data a", "resource ban files a\nresource ban data a"];
     for (command, is_group) in moves.into_iter().flat_map(|command| [(command, false), (command, true)]) {
         let mut cluster = busy_mount(is_group);
         for step in [command, "cleanup"] {
