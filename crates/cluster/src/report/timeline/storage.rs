@@ -319,6 +319,8 @@ host N removed from volume R
 snapshot D of R created on N
 snapshot D of R deleted
 snapshot of R failed: D
+snapshot D of R stored on N
+snapshot D of R lost on N
 volume R rolled back to snapshot D
 backup of R finished on N: D
 backup of R failed on N: D";
