@@ -52,7 +52,6 @@ pub use disk::snapshot_store::SnapshotHeader;
 pub use handle::{EngineError, ReplyCallback, ResourceHandle};
 pub use manager_events::ManagerEvent;
 pub use nbd::access::{AllowedClient, AllowedClientError, NbdTls};
-pub(crate) use nbd::exports::EXCLUSIVE;
 pub(crate) use nbd::registry::{ClientChange, ClientIdentity, ClientRegistry, ExportRules};
 pub use nbd::server::{errno, request_kind};
 pub(crate) use nbd::snapshot_reader::SnapshotExport;

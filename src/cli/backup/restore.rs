@@ -16,10 +16,10 @@ use crate::cli::{confirmation, storage};
 use crate::cluster::catalog::StorageCommand;
 use crate::cluster::storage::RESTORE_NOTE;
 use crate::control::{Request, Response, Verb};
-use crate::engine::EXCLUSIVE;
 use crate::io::date::date;
 use crate::model::ids::CheckpointId;
 use crate::model::state::Role;
+use crate::nbd::terms::EXCLUSIVE;
 
 /// The maximum number of writes in flight.
 const WRITES_IN_FLIGHT_MAX: u64 = 32;

@@ -11,8 +11,9 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::sync::watch;
 
 use super::client::OpenExport;
-use super::exports::{EXCLUSIVE, Exports, is_device_name};
+use super::exports::{Exports, is_device_name};
 use crate::engine::tls_session::is_valid_for;
+use crate::nbd::terms::EXCLUSIVE;
 use crate::nbd::{Export, ExportLookup, Tls};
 
 /// The TLS settings for NBD clients on TCP.

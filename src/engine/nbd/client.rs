@@ -15,7 +15,7 @@ use nix::sys::socket::{getsockopt, sockopt};
 use rustls::ServerConnection;
 
 use super::access::{FilteredExports, NbdTls, Origin};
-use super::exports::{EXCLUSIVE, Exports, GROWABLE};
+use super::exports::{Exports, GROWABLE};
 use super::registry::{ClientIdentity, ClientRegistry};
 use crate::engine::framing::Framing;
 use crate::engine::inbox::Inbox;
@@ -32,7 +32,7 @@ use crate::model::text::single_line;
 use crate::model::time::{Instant, earlier};
 use crate::model::units::SECTOR_BYTES;
 use crate::nbd::session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls};
-use crate::nbd::terms::Headers;
+use crate::nbd::terms::{EXCLUSIVE, Headers};
 use crate::nbd::wire::NbdErrno;
 use crate::replica::action::Closing;
 

@@ -13,6 +13,7 @@ use crate::model::ids::CheckpointId;
 use crate::model::state::Role;
 use crate::model::time::Instant;
 use crate::model::units::SECTOR_BYTES;
+use crate::nbd::terms::EXCLUSIVE;
 use crate::nbd::{Context, Export, ExportLookup};
 use crate::replica::Resource;
 use crate::replica::settings::Settings;
@@ -29,9 +30,6 @@ const UNDO_SUFFIX: &str = "before-split-brain";
 /// The suffix of a volume's name under which it claims to have [`GROWABLE_BYTES`]. It is for nbdfuse, which cannot change
 /// the size of its file; a loop device on that file limits access to the real size.
 pub(in crate::engine) const GROWABLE: &str = "/growable";
-
-/// The suffix of a volume's name with which `restore` disconnects all other clients, and keeps new ones out while it writes.
-pub(crate) const EXCLUSIVE: &str = "/exclusive";
 
 /// The largest size of a volume in DRBD, 1 PiB.
 const GROWABLE_BYTES: u64 = 1 << 50;
