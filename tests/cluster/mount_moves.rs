@@ -5,9 +5,9 @@ use crate::harness::wait::{LONG, until};
 use crate::volume_file_systems::Machines;
 use crate::volume_lab::NAMES;
 
-/// Prepares `/srv/root` as a container's root. crun refuses a machine that has both versions of cgroups.
+/// Prepares `/srv/image` as a container's root. crun refuses a machine that has both versions of cgroups.
 const CONTAINER_ROOT: &str = "mount -t cgroup2 cgroup2 /sys/fs/cgroup
-    mkdir -p /srv/root/bin; cp /bin/busybox /srv/root/bin; for name in sh sleep; do ln -s busybox /srv/root/bin/$name; done";
+    mkdir -p /srv/image/bin; cp /bin/busybox /srv/image/bin; for name in sh sleep; do ln -s busybox /srv/image/bin/$name; done";
 
 const PODMAN: &str =
     "podman --storage-driver vfs --root /run/podman-root --cgroup-manager cgroupfs --events-backend none";
@@ -45,7 +45,7 @@ fn move_keeps_cached_files_releases_other_namespaces_and_ends_only_real_users() 
         let options = "--cgroups disabled --network none --ulimit nofile=1024:1024 --ulimit nproc=1024:1024";
         cluster.sh(
             primary,
-            &format!("{PODMAN} run -d --name {name} {options} -v /srv/data:/data --rootfs /srv/root sh -c '{script}'"),
+            &format!("{PODMAN} run -d --name {name} {options} -v /srv/data:/data --rootfs /srv/image sh -c '{script}'"),
         );
     }
     cluster.wait(primary, "grep kept /srv/data/log");
@@ -61,7 +61,7 @@ fn move_keeps_cached_files_releases_other_namespaces_and_ends_only_real_users() 
     cluster.sh(primary, "pgrep -r S -x bystander; ! pgrep -r S -x detached");
     cluster.wait(primary, "! pgrep -r R,S,D -x nbdfuse");
     cluster.wait(primary, &format!("[ \"$({PODMAN} ps --format '{{{{.Names}}}}')\" = idle ]"));
-    let late_write = cluster.try_sh(primary, "touch /proc/$(pgrep -r S -x sleep)/root/data/late");
+    let late_write = cluster.try_sh(primary, "cd /proc/$(pgrep -r S -x sleep)/root; touch data/late");
     assert!(late_write.unwrap_err().contains("Read-only file system"));
 }
 
