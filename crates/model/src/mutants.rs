@@ -222,6 +222,8 @@ pub enum Mutant {
     RemoveBeforeReplacement = 227,
     /// A two-copy resource sends a multi-copy message.
     CopyMessageInPair = 228,
+    /// A copy that grows to the size of a forced disk does not mark the added space.
+    RegainedSpaceNotMarked = 229,
 }
 
 impl Mutant {

@@ -175,7 +175,7 @@ impl Resource {
             self.set_size(volume, terms.sectors, true);
         } else {
             // After a forced grant, this disk may lack space that the source has had data in all along.
-            self.change_size(volume, terms.sectors, terms.must_merge);
+            self.change_size(volume, terms.sectors, terms.must_merge && !Mutant::RegainedSpaceNotMarked.active());
         }
     }
 
