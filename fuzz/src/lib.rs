@@ -6,5 +6,7 @@
 pub mod disk;
 #[path = "../../tests/replay/host.rs"]
 pub mod host;
+#[path = "../../tests/replay/multi_copy.rs"]
+pub mod multi_copy;
 pub mod script;
 pub mod shelf;

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use shimai::model::ids::{CommandId, NodeId, RequestId, SocketId, VolumeNumber};
 use shimai::model::time::Instant;
 use shimai::model::units::{Sector, SectorRange};
-use shimai::replica::Resource;
 use shimai::replica::action::{Action, Closing, DiskOperation, LogLevel, RequestError};
 use shimai::replica::event::{Command, DeviceFacts, Event, Request, RequestKind};
 use shimai::replica::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
+use shimai::replica::{MultiCopyOptions, Resource};
 
 use super::disk::Disk;
 
@@ -35,8 +35,8 @@ pub struct Host {
     pub closed: VecDeque<(SocketId, Closing)>,
     /// If true, the resource's connection attempts wait in `pending_connects` for [`Host::complete_connect`]. Otherwise they fail.
     pub is_reachable: bool,
-    /// The number of pending connection attempts.
-    pub pending_connects: u32,
+    /// The peer of each pending connection attempt.
+    pub pending_connects: VecDeque<usize>,
     /// The submitted I/O requests, in order. The caller drains it.
     pub submitted: Vec<Request>,
     /// The I/O requests that have no reply yet, by id.
@@ -66,16 +66,17 @@ struct Socket {
 }
 
 impl Host {
-    /// Creates a resource with `disks` attached, which starts trying to connect.
+    /// Creates a resource with `disks` attached, which starts trying to connect. With several peers it has multi-copy
+    /// rules.
     pub fn new(settings: Settings, disks: Vec<Disk>) -> Self {
         let mut host = Self {
-            resource: Resource::new(settings.clone()),
+            resource: new_resource(&settings),
             disks,
             now: Instant::from_nanos(1_000_000_000),
             sent: VecDeque::new(),
             closed: VecDeque::new(),
             is_reachable: false,
-            pending_connects: 0,
+            pending_connects: VecDeque::new(),
             submitted: Vec::new(),
             waiting: BTreeMap::new(),
             replies: Vec::new(),
@@ -95,11 +96,11 @@ impl Host {
 
     /// Simulates a process crash and a restart with the same disks.
     pub fn restart(&mut self) {
-        self.resource = Resource::new(self.settings.clone());
+        self.resource = new_resource(&self.settings);
         self.sockets.clear();
         self.waiting.clear();
         self.sent.clear();
-        self.pending_connects = 0;
+        self.pending_connects.clear();
         self.begin();
     }
 
@@ -136,16 +137,21 @@ impl Host {
 
     /// Accepts a connection from the peer and returns its socket id.
     pub fn accept(&mut self) -> SocketId {
+        self.accept_from(0)
+    }
+
+    /// Like [`Host::accept`], for the peer with this index.
+    pub fn accept_from(&mut self, peer: usize) -> SocketId {
         let socket = self.open();
-        self.handle(Event::Accepted { peer: 0, socket });
+        self.handle(Event::Accepted { peer, socket });
         socket
     }
 
     /// Completes a pending connection attempt and returns its socket id.
     pub fn complete_connect(&mut self) -> SocketId {
-        self.pending_connects -= 1;
+        let peer = self.pending_connects.pop_front().expect("an attempt is pending");
         let socket = self.open();
-        self.handle(Event::Dialled { peer: 0, socket });
+        self.handle(Event::Dialled { peer, socket });
         socket
     }
 
@@ -216,21 +222,32 @@ impl Host {
     /// Handles an event and all events that it causes.
     pub fn handle(&mut self, event: Event) {
         self.events.push_back(event);
+        self.handle_queued_events();
+    }
+
+    /// Like [`Host::handle`], for an input that has a method of its own.
+    pub fn call(&mut self, call: impl FnOnce(&mut Resource, Instant, &mut Vec<Action>)) {
+        self.call_once(call);
+        self.handle_queued_events();
+    }
+
+    fn handle_queued_events(&mut self) {
         let mut follow_ups = 0;
         while let Some(event) = self.events.pop_front() {
             follow_ups += 1;
             assert!(follow_ups < FOLLOW_UP_EVENTS_MAX, "the resource never becomes idle");
-            if self.is_stale(&event) {
-                continue;
+            if !self.is_stale(&event) {
+                self.call_once(|resource, now, actions| resource.handle(now, event, actions));
             }
-            let mut actions = std::mem::take(&mut self.actions);
-            self.resource.handle(self.now, event, &mut actions);
-            self.resource.check();
-            for action in actions.drain(..) {
-                self.perform(action);
-            }
-            self.actions = actions;
         }
+    }
+
+    fn call_once(&mut self, call: impl FnOnce(&mut Resource, Instant, &mut Vec<Action>)) {
+        let mut actions = std::mem::take(&mut self.actions);
+        call(&mut self.resource, self.now, &mut actions);
+        self.resource.check();
+        actions.drain(..).for_each(|action| self.perform(action));
+        self.actions = actions;
     }
 
     /// True if the event is for a socket that has since been closed.
@@ -248,7 +265,7 @@ impl Host {
                 self.journal.iter_mut().for_each(|journal| journal.push(operation.clone()));
                 self.events.push_back(Event::Disk { ticket, result });
             }
-            Action::Dial { .. } if self.is_reachable => self.pending_connects += 1,
+            Action::Dial { peer } if self.is_reachable => self.pending_connects.push_back(peer),
             Action::Dial { peer } => {
                 self.events.push_back(Event::DialFailed { peer, reason: "nobody is there".to_owned() });
             }
@@ -299,6 +316,13 @@ impl Host {
         } else if let Some(waiting) = state.held_back.take() {
             self.events.extend(waiting.into_iter().map(|bytes| Event::Received { socket, bytes }));
         }
+    }
+}
+
+fn new_resource(settings: &Settings) -> Resource {
+    match settings.peers.len() {
+        0 | 1 => Resource::new(settings.clone()),
+        _ => Resource::new_multi_copy(settings.clone(), MultiCopyOptions::default()),
     }
 }
 

@@ -6,6 +6,8 @@
 //! disconnect must log a reason. With a correct peer afterwards, the resource must recover by itself, except where an
 //! operator must decide (`recovery`).
 //!
+//! The kernel has no multi-copy rules, so `multi_copy` mutates the traffic between live replicas instead.
+//!
 //! `SHIMAI_REPLAY_RUNS` sets the number of mutated replays, and `SHIMAI_REPLAY_SEED` runs a single one.
 //!
 //! `fuzz/` covers arbitrary bytes, and `tests/sim` covers two nodes under injected faults.
@@ -16,6 +18,9 @@ mod capture;
 mod disk;
 #[allow(unreachable_pub, dead_code, reason = "the fuzz targets have it in a library")]
 mod host;
+#[allow(unreachable_pub, reason = "the fuzz targets have it in a library")]
+mod multi_copy;
+mod multi_copy_scripts;
 mod mutation;
 mod oracle;
 mod recording;
@@ -23,6 +28,9 @@ mod recovery;
 #[path = "../sim/rng.rs"]
 #[allow(dead_code, reason = "the simulator uses the other methods")]
 mod rng;
+#[path = "../../fuzz/src/script.rs"]
+#[allow(unreachable_pub, reason = "the fuzz targets have it in a library")]
+mod script;
 mod scripted_peer;
 
 use std::collections::{BTreeMap, BTreeSet};

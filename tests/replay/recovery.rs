@@ -191,11 +191,11 @@ impl Pair {
     /// Delivers all pending connections, data and closes in both directions.
     fn deliver_all(&mut self, fixture: &mut Fixture) {
         loop {
-            while fixture.host.pending_connects > 0 {
+            while !fixture.host.pending_connects.is_empty() {
                 let ours = fixture.host.complete_connect();
                 self.socket_pairs.insert(ours, self.peer.accept());
             }
-            while self.peer.pending_connects > 0 {
+            while !self.peer.pending_connects.is_empty() {
                 let theirs = self.peer.complete_connect();
                 self.socket_pairs.insert(fixture.host.accept(), theirs);
             }

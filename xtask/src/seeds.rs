@@ -139,6 +139,9 @@ pub(crate) fn write() -> Result<()> {
             &[seed, 0, 0, 0, 0, 0, 0, 0].into_iter().chain(steps).collect::<Vec<_>>(),
         )?;
     }
+    for options in 0..8 {
+        write_seed("multi_copy_stream", &options.to_string(), &multi_copy_script(options))?;
+    }
     write_seed("config", "includes", INCLUDES.as_bytes())?;
     write_seed("nbd_client", "server", &script(NBD_SERVER.iter().copied()))?;
     for (number, handshake) in HANDSHAKES.iter().enumerate() {
@@ -163,6 +166,15 @@ pub(crate) fn write() -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// A seed for `multi_copy_stream`: requests, a verify, a resize, a restart and a failover, each with time to complete.
+fn multi_copy_script(options: u8) -> Vec<u8> {
+    let calm: [(u8, &[u8]); 2] = [(1, &[4]), (0, &[255])];
+    let events: [(u8, &[u8]); 6] =
+        [(0, &[0]), (2, &[1, 4, 1, 0, 2, 2, 0, 1]), (3, &[0, 0]), (3, &[0, 2]), (5, &[2]), (4, &[1])];
+    let steps = events.into_iter().flat_map(|event| [event].into_iter().chain(calm.repeat(8)));
+    [vec![options], script(steps)].concat()
 }
 
 /// The metadata region of a device, as written by drbdmeta.
