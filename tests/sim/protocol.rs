@@ -13,7 +13,7 @@ use shimai::model::generation_id::{GenerationId, GenerationSet};
 use shimai::model::state::{DiskState, Role};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-use crate::runner::env_number;
+use crate::runner::{IS_SAMPLED, env_number};
 
 /// The v08 rules, whose shorter history is all that a peer sees with either metadata format.
 const RULES: HistoryRules = HistoryRules::V08;
@@ -497,7 +497,7 @@ impl Model for Protocol {
 }
 
 fn explore(swap: Option<Step>) -> impl Checker<Protocol> {
-    let faults_max = env_number("SHIMAI_MODEL_FAULTS").unwrap_or(3);
+    let faults_max = env_number("SHIMAI_MODEL_FAULTS").unwrap_or(if IS_SAMPLED { 2 } else { 3 });
     let checker = Protocol { swap, faults_max }.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     println!(
         "{} states with up to {faults_max} faults, {} steps deep",

@@ -196,6 +196,17 @@ pub(crate) struct Totals {
     pub(crate) failures: Vec<(u64, Failure)>,
 }
 
+/// True in an unoptimised build, which runs few cases and skips the coverage checks that need many.
+pub(crate) const IS_SAMPLED: bool = cfg!(debug_assertions);
+
+/// The cases to run: all, or in an unoptimised build up to two that lie far apart.
+pub(crate) fn sample<T>(cases: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+    let cases: Vec<T> = cases.into_iter().collect();
+    // The step is odd, because many tests choose a variant by the lowest bit of the seed.
+    let step = if IS_SAMPLED { cases.len().div_ceil(2) | 1 } else { 1 };
+    cases.into_iter().step_by(step)
+}
+
 /// Reads a number from an environment variable.
 pub(crate) fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().and_then(|text| text.parse().ok())
@@ -332,7 +343,7 @@ fn shrink(mut profile: Profile, mut failure: Failure) -> (Profile, Failure) {
 #[test]
 fn invariants_hold_for_all_seeds() {
     let base = env_number("SHIMAI_SIM_BASE").unwrap_or(1);
-    let default = if cfg!(debug_assertions) { 60 } else { 2000 };
+    let default = if cfg!(debug_assertions) { 20 } else { 2000 };
     let seeds = env_number("SHIMAI_SIM_SEEDS").unwrap_or(default);
     let before = cpu_seconds();
     let totals = run_many(base, seeds, Profile::from_seed, 20 + KNOWN_FAILURES.len());
@@ -353,14 +364,14 @@ fn invariants_hold_for_all_seeds() {
 
 /// Runs the first seeds of a range. The counter `required_counter` must exceed `percent` per hundred runs.
 fn run_seed_range(first: u64, required_counter: &str, percent: u64) {
-    let seeds = if cfg!(debug_assertions) { 30 } else { 400 };
+    let seeds = if cfg!(debug_assertions) { 6 } else { 400 };
     let totals = run_many(first, seeds, Profile::from_seed, 1);
     if let Some((seed, failure)) = totals.failures.first() {
         explain(Profile::from_seed(*seed), false);
         panic!("seed {seed} violates {}: {}", failure.invariant, failure.what);
     }
     let count = totals.count(required_counter);
-    assert!(count * 100 > seeds * percent, "only {count} {required_counter} in {seeds} runs");
+    assert!(IS_SAMPLED || count * 100 > seeds * percent, "only {count} {required_counter} in {seeds} runs");
 }
 
 #[test]
@@ -393,14 +404,15 @@ fn standard_seeds_run_with_and_without_unordered_writes() {
     let unordered = (1..=1000).map(Profile::from_seed).filter(Profile::has_unordered_writes).count();
     assert!((150..500).contains(&unordered), "{unordered} of 1000 seeds have unordered writes");
     let with = |seed: u64| (seed << 16..).map(Profile::from_seed).find(Profile::has_unordered_writes).expect("a seed");
-    assert!(run_many(1, 30, with, 1).count("peer writes during a flush") > 0);
-    assert!(run_many(1, 30, Profile::from_seed, 1).count("checks: write order") > 0);
+    let seeds = if IS_SAMPLED { 8 } else { 30 };
+    assert!(run_many(1, seeds, with, 1).count("peer writes during a flush") > 0);
+    assert!(run_many(1, seeds, Profile::from_seed, 1).count("checks: write order") > 0);
 }
 
 /// An invariant whose exemptions always apply could never fail.
 #[test]
 fn invariants_with_many_exemptions_are_still_checked_often() {
-    let totals = run_many(1, 60, Profile::from_seed, 1);
+    let totals = run_many(1, if IS_SAMPLED { 12 } else { 60 }, Profile::from_seed, 1);
     for (checked, of, percent) in
         [("checks: no excess resync", "resyncs", 4), ("sectors read and linearized", "sectors read", 25)]
     {
@@ -419,7 +431,7 @@ fn one_seed() {
 
 #[test]
 fn simulation_of_a_seed_is_deterministic() {
-    let seeds = if cfg!(debug_assertions) { 12 } else { 200 };
+    let seeds = if cfg!(debug_assertions) { 3 } else { 200 };
     for seed in 1..=seeds {
         let [first, second] = [0, 1].map(|_| run(Profile::from_seed(seed), false));
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");

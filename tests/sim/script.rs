@@ -56,7 +56,9 @@ fn invariants_hold_for_random_fault_scripts() {
         let input: Vec<u8> = seed.to_le_bytes().into_iter().chain(steps).collect();
         play(&input, false).expect("it has a seed")
     };
-    let totals = crate::runner::run_each(1, crate::runner::env_number("SHIMAI_SIM_SCRIPTS").unwrap_or(100), script, 20);
+    let seeds =
+        crate::runner::env_number("SHIMAI_SIM_SCRIPTS").unwrap_or(if crate::runner::IS_SAMPLED { 6 } else { 100 });
+    let totals = crate::runner::run_each(1, seeds, script, 20);
     assert!(totals.failures.is_empty(), "{:#?}", totals.failures);
     assert!(
         totals.count("triggered faults") > totals.seeds * 10,

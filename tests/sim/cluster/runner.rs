@@ -5,7 +5,7 @@ use super::simulation::ClusterSimulation;
 use crate::profile::SECOND;
 use crate::runner::{Outcome, catch_panic, cpu_seconds, describe, env_number, run_each};
 
-const SEEDS: u64 = if cfg!(debug_assertions) { 10 } else { 1500 };
+const SEEDS: u64 = if cfg!(debug_assertions) { 3 } else { 1500 };
 
 /// The time limit for recovery. It allows for several consecutive agent timeouts.
 const RECOVERY_TIMEOUT: u64 = 150 * SECOND;
@@ -147,7 +147,7 @@ fn invariants_hold_when_daemons_are_replaced() {
 
 #[test]
 fn cluster_simulation_is_deterministic() {
-    for seed in 1..=SEEDS / 10 {
+    for seed in 1..=SEEDS.div_ceil(10) {
         let [first, second] = [0, 1].map(|_| run(Profile::generate(seed), false));
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");
     }

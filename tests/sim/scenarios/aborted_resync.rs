@@ -9,6 +9,7 @@ use shimai::wire::packet::{BlockAck, BlockId, Packet};
 
 use super::Scenario;
 use crate::profile::{MILLISECOND, Profile};
+use crate::runner::sample;
 
 const SECTORS: [u64; 5] = [0, 64, 128, 192, 256];
 
@@ -50,7 +51,7 @@ fn late_sync_uuid_after_reattach_does_not_disconnect() {
 /// Mimics a source that goes Ahead: one range is cancelled while the replies for the others are in transit.
 #[test]
 fn only_the_cancelled_resync_range_is_requested_again() {
-    for seed in 340..344 {
+    for seed in sample(340..344) {
         let mut scenario = Scenario::with_outdated_peer(Profile::plain(seed, 16), &SECTORS);
         scenario.sim.filter.hold_rules = vec![(0, Command::ResyncDataReply)];
         scenario.start(1);
@@ -93,7 +94,7 @@ fn source_restarts_a_resync_only_after_the_old_acks_arrive() {
 /// say so are in transit when the target's disk detaches and reattaches.
 #[test]
 fn target_requests_again_only_after_the_old_replies_arrive() {
-    for seed in 360..364 {
+    for seed in sample(360..364) {
         let mut profile = Profile::plain(seed, 16);
         profile.peer.csums = DigestAlgorithm::from_name("crc32c");
         let mut scenario = Scenario::serving(profile);

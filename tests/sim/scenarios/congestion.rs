@@ -10,6 +10,7 @@ use shimai::wire::packet::ReplicationProtocol;
 
 use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
+use crate::runner::sample;
 use crate::simulation::Simulation;
 
 /// Returns a protocol A profile that pulls ahead with more than 64 KiB in flight.
@@ -49,7 +50,7 @@ fn until_synced(scenario: &mut Scenario) {
 
 #[test]
 fn a_source_pulls_ahead_and_the_target_catches_up() {
-    for seed in 400..406 {
+    for seed in sample(400..406) {
         let mut scenario = congested(seed);
         scenario.expect(scenario.facts(1).disk == DiskState::Outdated, "the node that is Behind is Outdated");
         scenario.run_for(5 * SECOND);
@@ -70,7 +71,7 @@ fn a_source_pulls_ahead_and_the_target_catches_up() {
 /// The link congests again during the following resync, with resync acks in transit.
 #[test]
 fn a_source_pulls_ahead_of_a_target_that_catches_up() {
-    for seed in 410..418 {
+    for seed in sample(410..418) {
         let mut scenario = congested(seed);
         scenario.sim.release_held();
         scenario.sim.filter.hold_rules = vec![(1, PacketType::ResyncWriteAck)];
@@ -113,7 +114,7 @@ fn writes_acknowledged_while_ahead_survive_source_power_loss() {
 /// The target loses power while it is Behind and marking blocks.
 #[test]
 fn a_target_that_crashes_behind_catches_up() {
-    for seed in 430..434 {
+    for seed in sample(430..434) {
         let mut scenario = congested(seed);
         scenario.lose_power(1);
         scenario.sim.filter.hold_rules.clear();
@@ -128,7 +129,7 @@ fn a_target_that_crashes_behind_catches_up() {
 /// The source is demoted while Ahead, and the link is cut. With equal generations, the bitmap would be ignored.
 #[test]
 fn source_demoted_while_ahead_still_has_the_newer_generation() {
-    for seed in 440..444 {
+    for seed in sample(440..444) {
         let mut scenario = congested(seed);
         scenario.sim.release_held();
         scenario.sim.close_volume(0);
@@ -144,7 +145,7 @@ fn source_demoted_while_ahead_still_has_the_newer_generation() {
 /// The second node's disk detaches while that node is Behind.
 #[test]
 fn disk_detached_while_behind_resyncs_after_attach() {
-    for seed in 450..454 {
+    for seed in sample(450..454) {
         let mut scenario = congested(seed);
         scenario.force_detach(1);
         scenario.sim.release_held();

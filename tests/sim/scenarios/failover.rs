@@ -5,6 +5,7 @@ use shimai::replica::event::{Command, Event};
 
 use super::Scenario;
 use crate::profile::{MILLISECOND, Profile, SECOND};
+use crate::runner::sample;
 
 #[test]
 fn paused_promotion_continues_after_a_clean_down_unless_an_operator_demotes() {
@@ -40,7 +41,7 @@ fn first_sync() {
 
 #[test]
 fn writes_reach_both_disks() {
-    for seed in 0..10 {
+    for seed in sample(0..10) {
         let mut scenario = Scenario::serving(Profile::idle(seed, 16, true));
         for index in 0..40 {
             scenario.write(0, index % 7 * 5, 16);
@@ -53,7 +54,7 @@ fn writes_reach_both_disks() {
 
 #[test]
 fn write_crash_failover() {
-    for seed in 20..30 {
+    for seed in sample(20..30) {
         let mut scenario = Scenario::serving(Profile::idle(seed, 16, true));
         let ids: Vec<u64> = (0..20).map(|index| scenario.write(0, index * 3, 8)).collect();
         scenario.until_requests_done();
@@ -71,7 +72,7 @@ fn write_crash_failover() {
 
 #[test]
 fn a_secondary_that_was_away_gets_what_it_missed() {
-    for seed in 30..36 {
+    for seed in sample(30..36) {
         let mut scenario = Scenario::serving(Profile::idle(seed, 32, true));
         scenario.write(0, 0, 8);
         scenario.until_requests_done();
@@ -88,7 +89,7 @@ fn a_secondary_that_was_away_gets_what_it_missed() {
 
 #[test]
 fn split_brain_ends_standalone() {
-    for seed in 40..46 {
+    for seed in sample(40..46) {
         let mut scenario = Scenario::serving(Profile::idle(seed, 16, true));
         scenario.sim.network.blocked = [true; 2];
         scenario.write(0, 0, 8);
@@ -121,7 +122,7 @@ fn inconsistent_disk_cannot_be_outdated() {
 /// The caller abandons the command before the peer's consent arrives.
 #[test]
 fn abandoned_promotion_does_not_take_effect() {
-    for seed in 92..98 {
+    for seed in sample(92..98) {
         let mut scenario = Scenario::begin(seed, 6, true);
         scenario.until_in_sync();
         let now = scenario.sim.now;

@@ -6,13 +6,14 @@ use shimai::wire::command::Command as PacketType;
 
 use super::Scenario;
 use crate::profile::{Fault, Profile, SECOND};
+use crate::runner::sample;
 use crate::simulation::Simulation;
 
 /// DRBD 9.3.2 and 9.3.3: a diskless Primary kept writing under the generation of an absent disk, which later returned
 /// as current. Here both nodes lose power just after the first such write, and the old disk returns first.
 #[test]
 fn drbd_9_3_3_diskless_uuid() {
-    for seed in 900..912 {
+    for seed in sample(900..912) {
         let mut scenario = Scenario::serving(Profile::plain(seed, 8));
         scenario.force_detach(0);
         let id = scenario.sim.write(0, 0, (64, 72), true);
@@ -33,7 +34,7 @@ fn drbd_9_3_3_diskless_uuid() {
 /// shimai skips the initial resync with a fresh random generation, which new metadata never has.
 #[test]
 fn day0_uuid_reprovision() {
-    for seed in 912..920 {
+    for seed in sample(912..920) {
         let mut scenario = Scenario::begin_with(Profile { starts_in_sync: false, ..Profile::plain(seed, 4) });
         let is_ready =
             |sim: &Simulation, node| sim.facts(node, 0).is_some_and(|it| it.peer_disk == DiskState::Inconsistent);
@@ -59,7 +60,7 @@ fn day0_uuid_reprovision() {
 /// waits for another resync, and its disk detaches and reattaches meanwhile.
 #[test]
 fn drbd_40_connection_dependency() {
-    for seed in 920..928 {
+    for seed in sample(920..928) {
         let mut scenario = Scenario::with_outdated_peer(Profile::plain(seed, 8), &[0, 800, 8000]);
         scenario.sim.close_volume(0);
         scenario.command(0, Command::Secondary);
@@ -79,7 +80,7 @@ fn drbd_40_connection_dependency() {
 /// the nodes reconnected thirteen times a second.
 #[test]
 fn drbd_143_missed_finish() {
-    for seed in 928..936 {
+    for seed in sample(928..936) {
         let mut scenario = Scenario::with_outdated_peer(Profile::plain(seed, 8), &[0, 800]);
         scenario.sim.close_volume(0);
         scenario.command(0, Command::Secondary);

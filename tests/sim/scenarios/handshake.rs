@@ -7,11 +7,12 @@ use shimai::wire::packet::AfterSplitBrain;
 
 use super::Scenario;
 use crate::profile::{Fault, MICROSECOND, MILLISECOND, Profile, SECOND};
+use crate::runner::sample;
 use crate::simulation::Simulation;
 
 #[test]
 fn target_reattached_repeatedly_before_a_slow_source_stays_related() {
-    for seed in 60..63 {
+    for seed in sample(60..63) {
         let mut scenario = Scenario::serving(Profile::idle(seed, 16, true));
         scenario.write(0, 0, 8);
         scenario.until_requests_done();
@@ -41,7 +42,7 @@ fn target_reattached_repeatedly_before_a_slow_source_stays_related() {
 
 #[test]
 fn stale_disk_stays_stale_when_it_meets_a_diskless_node() {
-    for seed in 64..67 {
+    for seed in sample(64..67) {
         let mut scenario = Scenario::with_outdated_peer(Profile::idle(seed, 16, true), &[0]);
         scenario.sim.nodes[0].stalled_until = scenario.sim.now + 3 * SECOND;
         scenario.start(1);
@@ -62,7 +63,7 @@ fn stale_disk_stays_stale_when_it_meets_a_diskless_node() {
 
 #[test]
 fn disks_attached_during_the_handshake_are_compared() {
-    for seed in 70..76 {
+    for seed in sample(70..76) {
         let mut scenario = Scenario::with_outdated_peer(Profile::idle(seed, 16, true), &[0]);
         scenario.lose_power(0);
         for node in 0..2 {
@@ -87,7 +88,7 @@ fn disks_attached_during_the_handshake_are_compared() {
 /// The other node's blank disk attaches just as this node is forced to Primary.
 #[test]
 fn blank_disk_attached_during_a_forced_promotion_is_resynced() {
-    for seed in 130..200 {
+    for seed in sample(130..200) {
         let mut scenario = Scenario::begin(seed, 6, false);
         let node = (seed % 2) as usize;
         scenario.until("connected, with a disk", |sim| {
@@ -103,7 +104,7 @@ fn blank_disk_attached_during_a_forced_promotion_is_resynced() {
 /// counts.
 #[test]
 fn discard_least_changes_uses_the_counts_that_were_exchanged() {
-    for seed in 300..306 {
+    for seed in sample(300..306) {
         let mut profile = Profile::plain(seed, 16);
         profile.peer.after_split_brain =
             [AfterSplitBrain::DiscardLeastChanges, AfterSplitBrain::Consensus, AfterSplitBrain::Disconnect];
@@ -147,7 +148,7 @@ fn discard_least_changes_uses_the_counts_that_were_exchanged() {
 
 #[test]
 fn a_dry_run_of_a_connection_changes_nothing() {
-    for seed in 310..314 {
+    for seed in sample(310..314) {
         let mut scenario = Scenario::with_outdated_peer(Profile::plain(seed, 16), &[0, 64]);
         scenario.sim.start(1);
         scenario.until_device_free(1);
@@ -184,7 +185,7 @@ fn a_dry_run_of_a_connection_changes_nothing() {
 /// marked so.
 #[test]
 fn diskless_primary_does_not_use_its_peers_stale_disk() {
-    for seed in 320..326 {
+    for seed in sample(320..326) {
         let mut scenario = Scenario::with_outdated_peer(Profile::plain(seed, 16), &[0]);
         scenario.stall_disk(0, 2 * SECOND);
         scenario.sim.start(1);
@@ -219,7 +220,7 @@ fn diskless_primary_does_not_use_its_peers_stale_disk() {
 /// the peer's disk has would be missing.
 #[test]
 fn stale_disk_is_refused_if_the_peers_disk_detaches_before_comparison() {
-    for (seed, writes) in (330..336).flat_map(|seed| [(seed, true), (seed, false)]) {
+    for (seed, writes) in sample((330..336).flat_map(|seed| [(seed, true), (seed, false)])) {
         let mut scenario = Scenario::serving(Profile::plain(seed, 16));
         scenario.write(0, 0, 8);
         scenario.until_requests_done();

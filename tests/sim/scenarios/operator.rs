@@ -6,11 +6,12 @@ use shimai::wire::packet::{Packet, StateChange};
 
 use super::Scenario;
 use crate::profile::{MILLISECOND, Profile, SECOND};
+use crate::runner::sample;
 
 /// A copy of the disk taken after the command returns may miss writes that are still in flight.
 #[test]
 fn clear_bitmap_keeps_the_bits_of_writes_in_flight() {
-    for seed in 200..204 {
+    for seed in sample(200..204) {
         let mut scenario = Scenario::serving(Profile::plain(seed, 16));
         scenario.write(0, 0, 8);
         scenario.until_requests_done();
@@ -39,7 +40,7 @@ fn clear_bitmap_keeps_the_bits_of_writes_in_flight() {
 /// Mimics kernel DRBD with fencing, when its operator disconnects it from a Primary.
 #[test]
 fn a_peer_that_outdates_itself_as_it_leaves_is_gone_at_once() {
-    for seed in 210..216 {
+    for seed in sample(210..216) {
         let mut scenario = Scenario::serving(Profile::plain(seed, 16));
         scenario.write(0, 0, 8);
         scenario.until_requests_done();
@@ -69,7 +70,7 @@ fn a_peer_that_outdates_itself_as_it_leaves_is_gone_at_once() {
 /// The power fails as soon as `invalidate` returns, possibly before the bitmap is written.
 #[test]
 fn completed_invalidate_survives_a_power_loss() {
-    for (seed, is_connected) in (320..340).flat_map(|seed| [(seed, false), (seed, true)]) {
+    for (seed, is_connected) in sample((320..340).flat_map(|seed| [(seed, false), (seed, true)])) {
         let mut scenario = Scenario::begin_with(Profile::plain(seed, 16));
         scenario.until_in_sync();
         if !is_connected {

@@ -8,6 +8,7 @@ use shimai::wire::framing::Features;
 
 use super::Scenario;
 use crate::profile::{ExternalMetadata, MILLISECOND, Profile, SECOND};
+use crate::runner::sample;
 use crate::simulation::Simulation;
 
 /// The write was split before the peer connected, and waits for the activity log until afterwards.
@@ -41,7 +42,7 @@ fn write_larger_than_a_new_peers_limit_is_not_sent() {
 /// sent as data.
 #[test]
 fn zeroes_that_must_not_unmap_go_in_pieces_to_a_peer_that_only_discards() {
-    for seed in 264..272 {
+    for seed in sample(264..272) {
         let mut profile = Profile::plain(seed, 16);
         profile.features = Features::TRIM.0;
         let mut scenario = Scenario::serving(profile);

@@ -8,6 +8,7 @@ use shimai::wire::packet::ReplicationProtocol;
 
 use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
+use crate::runner::sample;
 use crate::simulation::Simulation;
 
 /// Damaged blocks: single ones, and a range longer than one run of a repair.
@@ -62,7 +63,7 @@ impl Scenario {
 #[test]
 fn repair_from_either_node_loses_no_concurrent_write() {
     let protocols = [ReplicationProtocol::A, ReplicationProtocol::B, ReplicationProtocol::C];
-    for seed in 0..12 {
+    for seed in sample(0..12) {
         let (target, requester) = ((seed % 2) as usize, (seed / 2 % 2) as usize);
         let mut profile = Profile::plain(seed, 2);
         profile.protocol = protocols[(seed % 3) as usize];
@@ -86,7 +87,7 @@ fn repair_from_either_node_loses_no_concurrent_write() {
 
 #[test]
 fn writes_in_flight_do_not_change_the_snapshot_of_a_repair() {
-    for seed in 20..28 {
+    for seed in sample(20..28) {
         let mut scenario = Scenario::with_differences(Profile::plain(seed, 2), (seed % 2) as usize);
         scenario.sim.request_difference(1, 0, DifferenceRequest::Repair { from_peer: seed % 2 == 1, keeps_undo: true });
         // Each write goes to another block, and to none that is damaged.
@@ -104,7 +105,7 @@ fn writes_in_flight_do_not_change_the_snapshot_of_a_repair() {
 /// Writes are in flight when the repair begins, and go on to marked and unmarked blocks while it saves the marked ones.
 #[test]
 fn snapshot_of_a_repair_under_writes_is_the_disk_at_one_instant() {
-    for seed in 90..102 {
+    for seed in sample(90..102) {
         let target = (seed % 2) as usize;
         let mut profile = Profile::plain(seed, 2);
         profile.disks[target].latency_max = 10 * MILLISECOND;
@@ -153,7 +154,7 @@ fn writes_complete_while_a_large_repair_saves_its_blocks() {
 
 #[test]
 fn interrupted_repair_keeps_its_first_snapshot() {
-    for seed in 30..38 {
+    for seed in sample(30..38) {
         let mut scenario = Scenario::with_differences(Profile::plain(seed, 2), 1);
         scenario.sim.request_difference(1, 0, DifferenceRequest::Repair { from_peer: true, keeps_undo: true });
         scenario.until("the first block is repaired", |sim| {
@@ -192,7 +193,7 @@ fn repair_without_room_for_the_snapshot_overwrites_nothing() {
 
 #[test]
 fn every_resync_of_differing_blocks_saves_them_first() {
-    for seed in 60..68 {
+    for seed in sample(60..68) {
         let mut scenario = Scenario::with_differences(Profile::plain(seed, 2), 1);
         scenario.run_for(SECOND);
         match seed % 4 {
@@ -307,7 +308,7 @@ fn resync_after_a_verify_and_a_site_power_loss_saves_only_the_differences() {
 /// The generations are equal, and a reverted Primary even looks like one that crashed, which would make it the source.
 #[test]
 fn reverted_disk_is_fully_resynced_from_the_current_one() {
-    for seed in 80..86 {
+    for seed in sample(80..86) {
         let (reverted, is_demoted_first) = ((seed % 2) as usize, seed % 4 == 1);
         let mut scenario = Scenario::serving(Profile::plain(seed, 6));
         scenario.write(0, 0, 8);

@@ -6,6 +6,7 @@ use shimai::replica::event::Command;
 
 use super::Scenario;
 use crate::profile::{MICROSECOND, MILLISECOND, Profile, SECOND};
+use crate::runner::{IS_SAMPLED, sample};
 use crate::simulation::Simulation;
 
 const MIB: u64 = 1 << 20;
@@ -51,7 +52,7 @@ impl Scenario {
 
 #[test]
 fn a_volume_grows_under_load_and_what_was_added_is_resynced() {
-    for seed in 400..416 {
+    for seed in sample(400..416) {
         let mut scenario = Scenario::serving(Profile::plain(seed, BEFORE));
         (0..20).for_each(|number| scenario.write_somewhere(number));
         let sectors = scenario.grow_disks();
@@ -70,7 +71,7 @@ fn a_volume_grows_under_load_and_what_was_added_is_resynced() {
 #[test]
 fn crash_during_resize_loses_nothing_and_ends_with_one_size() {
     let mut sizes = std::collections::BTreeSet::new();
-    for seed in 420..500 {
+    for seed in sample(420..500) {
         let mut scenario = Scenario::serving(Profile::plain(seed, BEFORE));
         (0..10).for_each(|number| scenario.write_somewhere(number));
         scenario.until_requests_done();
@@ -113,14 +114,14 @@ fn crash_during_resize_loses_nothing_and_ends_with_one_size() {
         scenario.use_whole_volume(sectors);
         scenario.end();
     }
-    assert!(sizes.len() > 1, "it was cut before and after the size was agreed on: {sizes:?}");
+    assert!(IS_SAMPLED || sizes.len() > 1, "it was cut before and after the size was agreed on: {sizes:?}");
 }
 
 /// The disks grow while no daemon runs. The nodes find their metadata even if one dies while moving it, and the volume
 /// can then grow.
 #[test]
 fn disks_that_grow_while_the_nodes_are_down_are_found_again() {
-    for seed in 500..512 {
+    for seed in sample(500..512) {
         let mut scenario = Scenario::serving(Profile::plain(seed, BEFORE));
         (0..10).for_each(|number| scenario.write_somewhere(number));
         scenario.until_requests_done();
@@ -152,7 +153,7 @@ fn disks_that_grow_while_the_nodes_are_down_are_found_again() {
 
 #[test]
 fn a_volume_shrinks_on_both_nodes() {
-    for seed in 520..528 {
+    for seed in sample(520..528) {
         let mut scenario = Scenario::serving(Profile::plain(seed, BEFORE));
         (0..10).for_each(|number| scenario.write_somewhere(number));
         scenario.until_requests_done();

@@ -8,6 +8,7 @@ use super::Scenario;
 use super::split_brain::{B, assert_undo_image, diverged};
 use crate::contents::Contents;
 use crate::profile::{MILLISECOND, SECOND};
+use crate::runner::sample;
 
 /// The node whose data is kept.
 const A: usize = 0;
@@ -50,7 +51,7 @@ fn resolve_on(scenario: &mut Scenario, on: usize) -> Option<CommandId> {
 
 #[test]
 fn one_resolve_command_on_either_node_ends_a_split_brain() {
-    for seed in 800..812 {
+    for seed in sample(800..812) {
         let (mut scenario, before) = detected_split_brain(seed);
         resolve_on(&mut scenario, (seed % 2) as usize);
         // Resolve immediately here. The next loop waits until both nodes have detected the split brain and
@@ -63,7 +64,7 @@ fn one_resolve_command_on_either_node_ends_a_split_brain() {
         assert_undo_image(&mut scenario, &before);
         scenario.end();
     }
-    for seed in 812..818 {
+    for seed in sample(812..818) {
         let (mut scenario, before) = detected_split_brain(seed);
         scenario.run_for(30 * SECOND);
         resolve_on(&mut scenario, (seed % 2) as usize);
@@ -76,7 +77,7 @@ fn one_resolve_command_on_either_node_ends_a_split_brain() {
 
 #[test]
 fn split_brain_resolution_completes_after_a_node_dies_midway() {
-    for seed in 820..850 {
+    for seed in sample(820..850) {
         let (mut scenario, before) = detected_split_brain(seed);
         let (on, crashes) = ((seed % 2) as usize, (seed / 2 % 2) as usize);
         scenario.run_for(SECOND);
@@ -110,7 +111,7 @@ fn split_brain_resolution_completes_after_a_node_dies_midway() {
 /// Each node is told to keep its own data, and neither loses any. A second command then resolves the split brain.
 #[test]
 fn contradicting_operators_lose_nothing() {
-    for seed in 850..862 {
+    for seed in sample(850..862) {
         let (mut scenario, before) = detected_split_brain(seed);
         if seed % 2 == 0 {
             scenario.run_for(SECOND);
@@ -136,7 +137,7 @@ fn contradicting_operators_lose_nothing() {
 
 #[test]
 fn resolve_does_not_discard_the_data_of_a_primary_in_use() {
-    for seed in 870..876 {
+    for seed in sample(870..876) {
         let (mut scenario, _) = detected_split_brain(seed);
         scenario.run_for(SECOND);
         scenario.promote(B, true);

@@ -7,11 +7,12 @@ use shimai::wire::command::Command;
 
 use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
+use crate::runner::sample;
 use crate::simulation::Simulation;
 
 #[test]
 fn resync_interrupted_resumes() {
-    for seed in 50..56 {
+    for seed in sample(50..56) {
         let mut scenario = Scenario::begin(seed, 8, false);
         let is_fresh = |facts: crate::inspect::VolumeState| {
             facts.is_connected() && facts.disk == DiskState::Inconsistent && facts.peer_disk == DiskState::Inconsistent
@@ -37,7 +38,7 @@ fn resync_interrupted_resumes() {
 /// resync ID. Then the connection is cut.
 #[test]
 fn target_writes_nothing_before_the_resync_id_is_durable() {
-    for seed in 60..66 {
+    for seed in sample(60..66) {
         let mut scenario = Scenario::serving(Profile::idle(seed, 16, true));
         scenario.lose_power(1);
         scenario.until_disconnected(0);
@@ -86,7 +87,7 @@ fn resync_uses_the_rate_that_the_peer_sent() {
 #[test]
 fn equal_blocks_count_only_once_they_are_durable() {
     let sectors = [0, 64, 128, 192, 256, 320];
-    for seed in 140..146 {
+    for seed in sample(140..146) {
         let mut profile = Profile::plain(seed, 16);
         profile.peer.csums = DigestAlgorithm::from_name("crc32c");
         let mut scenario = Scenario::with_outdated_peer(profile, &sectors);

@@ -8,6 +8,7 @@ use shimai::wire::command::Command;
 
 use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
+use crate::runner::sample;
 
 const SECTORS: [u64; 5] = [0, 64, 128, 192, 256];
 
@@ -27,7 +28,7 @@ fn run_with_early_state(profile: Profile, held: &[Command], disk: DiskState) -> 
 
 #[test]
 fn source_waits_for_acks_when_the_targets_final_state_overtakes_them() {
-    for seed in 150..156 {
+    for seed in sample(150..156) {
         let held = [Command::ResyncWriteAck, Command::PingAck];
         let mut scenario = run_with_early_state(Profile::plain(seed, 16), &held, DiskState::UpToDate);
         let sessions = scenario.sim.invariants.sessions;
@@ -74,7 +75,7 @@ fn failed_resync_leaves_no_sectors_locked() {
 
 #[test]
 fn source_that_loses_its_disk_serves_from_a_finished_target() {
-    for seed in 170..176 {
+    for seed in sample(170..176) {
         let held = [Command::ResyncWriteAck, Command::PingAck];
         let mut scenario = run_with_early_state(Profile::plain(seed, 16), &held, DiskState::UpToDate);
         scenario.run_for(100 * MILLISECOND);
@@ -97,7 +98,7 @@ fn source_that_loses_its_disk_serves_from_a_finished_target() {
 /// The target reports the write as in sync while it is still in flight on the source's disk.
 #[test]
 fn in_sync_ack_clears_the_bit_only_after_the_local_write() {
-    for seed in 180..184 {
+    for seed in sample(180..184) {
         let mut scenario = Scenario::with_outdated_peer(Profile::plain(seed, 16), &SECTORS);
         scenario.command(0, event::Command::PauseSync { volume: 0 });
         scenario.start(1);

@@ -9,6 +9,7 @@ use shimai::wire::packet::AfterSplitBrain;
 use super::Scenario;
 use crate::contents::Contents;
 use crate::profile::{Fault, MICROSECOND, MILLISECOND, Profile, SECOND};
+use crate::runner::{IS_SAMPLED, sample};
 
 /// The node whose data is discarded.
 pub(super) const B: usize = 1;
@@ -85,7 +86,7 @@ pub(super) fn assert_undo_image(scenario: &mut Scenario, before: &Contents) {
 
 #[test]
 fn undo_image_is_unchanged_while_the_winner_keeps_writing() {
-    for seed in 700..706 {
+    for seed in sample(700..706) {
         let (mut scenario, before) = diverged(seed);
         discard_loser(&mut scenario);
         scenario.until_connected(0);
@@ -105,7 +106,7 @@ fn undo_image_is_unchanged_while_the_winner_keeps_writing() {
 
 #[test]
 fn undo_image_survives_a_crash_during_resolution() {
-    for seed in 710..722 {
+    for seed in sample(710..722) {
         let (mut scenario, before) = diverged(seed);
         discard_loser(&mut scenario);
         // Die before the snapshot is complete, at its sealing, during the resync, or near its end.
@@ -138,7 +139,7 @@ fn undo_image_survives_a_crash_during_resolution() {
 
 #[test]
 fn data_is_not_discarded_without_space_for_the_undo_snapshot() {
-    for seed in 730..734 {
+    for seed in sample(730..734) {
         let (mut scenario, before) = diverged(seed);
         scenario.sim.nodes[B].stores.capacity_blocks = Some(3);
         discard_loser(&mut scenario);
@@ -160,7 +161,7 @@ fn data_is_not_discarded_without_space_for_the_undo_snapshot() {
 /// another moment, often after `B` has received the winner's bitmap.
 #[test]
 fn interrupted_automatic_resolution_picks_the_same_winner() {
-    for events in 0..800 {
+    for events in sample(0..800) {
         let mut profile = Profile::plain(750 + events / 400, 16);
         profile.peer.after_split_brain[0] = AfterSplitBrain::DiscardLeastChanges;
         let (mut scenario, _) = diverged_with(profile);
@@ -194,7 +195,7 @@ fn interrupted_automatic_resolution_picks_the_same_winner() {
 /// There is space for only one volume's snapshot, so neither volume is overwritten.
 #[test]
 fn two_volumes_are_discarded_together_or_not_at_all() {
-    for seed in 780..786 {
+    for seed in sample(780..786) {
         let mut profile = Profile::plain(seed, 16);
         profile.device_bytes = vec![16 << 20; 2];
         let (mut scenario, _) = diverged_with(profile);
@@ -241,7 +242,7 @@ fn undo_snapshot_is_removed_when_it_expires() {
 #[test]
 fn abandoned_undo_snapshot_is_never_recovered_incomplete() {
     let mut found = [0, 0];
-    for seed in 750..774 {
+    for seed in sample(750..774) {
         let (mut scenario, before) = diverged(seed);
         discard_loser(&mut scenario);
         scenario.until_in_sync();
@@ -270,5 +271,5 @@ fn abandoned_undo_snapshot_is_never_recovered_incomplete() {
         }
         scenario.end();
     }
-    assert!(found.iter().all(|count| *count > 0), "both outcomes must occur: {found:?}");
+    assert!(IS_SAMPLED || found.iter().all(|count| *count > 0), "both outcomes must occur: {found:?}");
 }

@@ -7,6 +7,7 @@ use shimai::replica::settings::{Fencing, OnIoError};
 
 use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
+use crate::runner::sample;
 
 const POLICIES: [Fencing; 3] = [Fencing::DontCare, Fencing::ResourceOnly, Fencing::ResourceAndStonith];
 const FOREVER: u64 = u64::MAX / 8;
@@ -272,7 +273,7 @@ fn force_is_refused_beside_a_primary_without_a_disk() {
 
 #[test]
 fn a_primary_keeps_its_good_disk_if_an_inconsistent_peer_is_lost_during_the_attach() {
-    for seed in 770..774 {
+    for seed in sample(770..774) {
         let mut scenario = Scenario::with_outdated_peer(Profile::plain(seed, 16), &[0, 64]);
         scenario.command(0, Command::PauseSync { volume: 0 });
         scenario.start(1);
@@ -370,7 +371,7 @@ fn secondary_whose_activity_log_fails_does_not_confirm_unflushed_writes() {
 /// The Secondary's disk hangs while it begins a generation, so that generation is only in memory when the nodes reconnect.
 #[test]
 fn diskless_primary_accepts_a_peer_whose_failed_disk_never_stored_its_new_generation() {
-    for seed in 900..908 {
+    for seed in sample(900..908) {
         let mut scenario = serving(seed, Fencing::DontCare);
         scenario.run_for(10 * SECOND);
         scenario.stall_disk(1, 1000 * SECOND);

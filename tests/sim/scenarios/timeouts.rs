@@ -8,6 +8,7 @@ use shimai::wire::command::Command as PacketType;
 
 use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
+use crate::runner::sample;
 
 /// Returns a profile with `handlers`, each of which takes a minute.
 fn profile(seed: u64, handlers: &[Handler]) -> Profile {
@@ -35,7 +36,7 @@ fn suspended_primary(seed: u64, handlers: &[Handler], holder: Option<usize>) -> 
 /// The peer reconnects before it is fenced, and the resync is paused on either node.
 #[test]
 fn suspended_primary_resumes_io_although_the_resync_is_paused() {
-    for seed in 700..706 {
+    for seed in sample(700..706) {
         let holder = (seed % 2) as usize;
         let mut scenario = suspended_primary(seed, &[Handler::FencePeer], Some(holder));
         let since = scenario.sim.now;
@@ -53,7 +54,7 @@ fn suspended_primary_resumes_io_although_the_resync_is_paused() {
 /// As above, but the connection is lost again before the resync starts. Acknowledged writes must stay marked.
 #[test]
 fn writes_acknowledged_after_suspension_survive_another_disconnect() {
-    for seed in 710..716 {
+    for seed in sample(710..716) {
         let mut scenario = suspended_primary(seed, &[Handler::FencePeer], Some(0));
         scenario.until_requests_done();
         if seed % 3 > 0 {
@@ -74,7 +75,7 @@ fn writes_acknowledged_after_suspension_survive_another_disconnect() {
 /// The target's `before-resync-target` handler is slow, as when it takes a snapshot.
 #[test]
 fn a_primary_does_not_wait_for_the_targets_handler() {
-    for seed in 720..726 {
+    for seed in sample(720..726) {
         let mut scenario = Scenario::with_outdated_peer(profile(seed, &[Handler::BeforeResyncTarget]), &[0, 64]);
         scenario.start(1);
         scenario.assert_connection(0, ConnectionState::WfBitMapS);
@@ -93,7 +94,7 @@ fn a_primary_does_not_wait_for_the_targets_handler() {
 /// The Primary is also suspended. It learns that the peer will be the target long before the peer's handler ends.
 #[test]
 fn a_frozen_primary_does_not_wait_for_the_targets_handler() {
-    for seed in 730..736 {
+    for seed in sample(730..736) {
         let mut scenario = suspended_primary(seed, &[Handler::FencePeer, Handler::BeforeResyncTarget], None);
         let since = scenario.sim.now;
         scenario.until_requests_done();
@@ -108,7 +109,7 @@ fn a_frozen_primary_does_not_wait_for_the_targets_handler() {
 /// The peer answers pings, but its disk hangs on a resync block that an application wants to write.
 #[test]
 fn a_write_behind_a_resync_waits_for_a_hanging_disk_as_long_as_any_other() {
-    for seed in 740..746 {
+    for seed in sample(740..746) {
         let mut scenario = Scenario::with_outdated_peer(Profile::plain(seed, 16), &[0, 64]);
         scenario.start(1);
         scenario.until("a block is on its way", |sim| sim.filter.sent(0, PacketType::ResyncDataReply) > 0);
@@ -127,7 +128,7 @@ fn a_write_behind_a_resync_waits_for_a_hanging_disk_as_long_as_any_other() {
 /// is back.
 #[test]
 fn volume_without_data_suspends_io_while_the_other_is_healthy() {
-    for seed in (750..768).step_by(3) {
+    for seed in sample((750..768).step_by(3)) {
         let mut profile = Profile::plain(seed, 16);
         profile.device_bytes = vec![16 << 20; 2];
         let mut scenario = Scenario::serving(profile);
@@ -151,7 +152,7 @@ fn volume_without_data_suspends_io_while_the_other_is_healthy() {
 /// L2: however the peer goes silent, and for however long, no request waits longer than the timeouts allow.
 #[test]
 fn requests_wait_for_a_silent_peer_only_until_the_timeouts() {
-    for seed in 0..300 {
+    for seed in sample(0..300) {
         let mut scenario = Scenario::serving(Profile::idle(seed, 8, true));
         let peer = &scenario.sim.profile.peer;
         let (reply_timeout, ping_timeout) = (peer.timeout * peer.ko_count, peer.ping_interval + peer.ping_timeout);

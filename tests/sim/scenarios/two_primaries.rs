@@ -11,6 +11,7 @@ use super::Scenario;
 use crate::oracle::{SectorValue, decode_sector};
 use crate::profile::{Fault, MICROSECOND, MILLISECOND, Profile, SECOND};
 use crate::rng::Rng;
+use crate::runner::{IS_SAMPLED, sample};
 use crate::simulation::Simulation;
 
 /// Sectors that both write.
@@ -66,7 +67,7 @@ fn run_random_load(scenario: &mut Scenario, rng: &mut Rng) {
 #[test]
 fn concurrent_writes_of_two_primaries_leave_identical_disks() {
     let (mut superseded, mut retried) = (0, 0);
-    for seed in 0..crate::runner::env_number("SHIMAI_SIM_SEEDS").unwrap_or(300) {
+    for seed in 0..crate::runner::env_number("SHIMAI_SIM_SEEDS").unwrap_or(if IS_SAMPLED { 3 } else { 300 }) {
         let profile = if seed % 2 == 0 { Profile::plain(seed, 16) } else { Profile::idle(seed, 16, true) };
         let mut scenario = two_primaries(profile);
         let mut rng = Rng::new(seed);
@@ -85,13 +86,13 @@ fn concurrent_writes_of_two_primaries_leave_identical_disks() {
         scenario.end();
     }
     println!("{superseded} writes superseded, {retried} sent back");
-    assert!(superseded > 100 && retried > 100, "too few conflicts: {superseded}, {retried}");
+    assert!(IS_SAMPLED || superseded > 100 && retried > 100, "too few conflicts: {superseded}, {retried}");
 }
 
 /// One Primary is the resync target while both keep writing.
 #[test]
 fn two_primaries_can_write_to_blocks_being_resynced() {
-    for seed in 400..460 {
+    for seed in sample(400..460) {
         let mut profile = Profile::plain(seed, 16);
         profile.peer.allow_two_primaries = true;
         let mut scenario = Scenario::with_outdated_peer(profile, &[0, 8, 16, 24, 32]);
@@ -116,7 +117,7 @@ fn two_primaries_can_write_to_blocks_being_resynced() {
 /// The second Primary is demoted and promoted again while the first keeps writing.
 #[test]
 fn one_of_two_primaries_can_be_demoted_under_load() {
-    for seed in 500..520 {
+    for seed in sample(500..520) {
         let mut scenario = two_primaries(Profile::plain(seed, 16));
         let mut rng = Rng::new(seed);
         for _ in 0..3 {
@@ -140,7 +141,7 @@ fn one_of_two_primaries_can_be_demoted_under_load() {
 #[test]
 fn primary_whose_disk_fails_continues_on_the_other_primarys_disk() {
     let mut rejoined = 0;
-    for seed in 0..24 {
+    for seed in sample(0..24) {
         let mut scenario = two_primaries(Profile::plain(seed, 16));
         (0..8).for_each(|sector| _ = scenario.write((sector % 2) as usize, sector * 128, 8));
         scenario.run_for(seed * 150 * MICROSECOND);
@@ -158,14 +159,14 @@ fn primary_whose_disk_fails_continues_on_the_other_primarys_disk() {
         scenario.bring_up(1);
         scenario.end();
     }
-    assert!(rejoined > 4, "too few runs reconnected: {rejoined}");
+    assert!(IS_SAMPLED || rejoined > 4, "too few runs reconnected: {rejoined}");
 }
 
 /// Neither node learns which write won. Each keeps its own acknowledged write, although the other's had already
 /// arrived.
 #[test]
 fn write_acknowledged_after_disconnect_is_not_overwritten_by_the_peer() {
-    for seed in 0..8 {
+    for seed in sample(0..8) {
         let mut scenario = two_primaries(Profile::plain(seed, 16));
         (0..2).for_each(|node| _ = scenario.write(node, 64, 8));
         scenario.until_requests_done();
@@ -188,7 +189,7 @@ fn write_acknowledged_after_disconnect_is_not_overwritten_by_the_peer() {
 /// The suspended write waits for the source, which can reconnect only after everything that it sent has been written.
 #[test]
 fn suspended_write_does_not_block_received_peer_writes() {
-    for seed in (0..24).step_by(3) {
+    for seed in sample((0..24).step_by(3)) {
         let mut scenario = with_a_target_that_writes(seed);
         scenario.write(0, 64, 8);
         scenario.run_for(10 * MILLISECOND);
@@ -201,7 +202,7 @@ fn suspended_write_does_not_block_received_peer_writes() {
 
 #[test]
 fn write_resent_after_resume_resolves_a_conflict_with_a_peer_write() {
-    for seed in (0..24).step_by(3) {
+    for seed in sample((0..24).step_by(3)) {
         let mut scenario = with_a_target_that_writes(seed);
         cut_link(&mut scenario);
         hold_acks(&mut scenario, &[0]);
@@ -251,7 +252,7 @@ fn cut_link(scenario: &mut Scenario) {
 /// The peer's disk got the write, then detached and returned stale. Only then does the local disk fail the write.
 #[test]
 fn ack_from_a_disk_that_has_since_detached_does_not_complete_a_write() {
-    for seed in 0..8 {
+    for seed in sample(0..8) {
         let mut scenario = two_primaries(Profile::plain(seed, 16));
         let writes = stall_during_peer_reattach(&mut scenario, true);
         scenario.run_for(3 * SECOND);

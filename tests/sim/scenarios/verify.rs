@@ -10,6 +10,7 @@ use shimai::wire::packet::ReplicationProtocol;
 
 use super::Scenario;
 use crate::profile::{MILLISECOND, Profile, SECOND};
+use crate::runner::sample;
 use crate::simulation::Simulation;
 
 fn with_a_digest(seed: u64) -> Profile {
@@ -41,7 +42,7 @@ impl Scenario {
 #[test]
 fn verify_finds_silent_corruption_and_resync_repairs_it() {
     let corrupted = BTreeSet::from([1, 2, 3, 100, 2000]);
-    for seed in 300..306 {
+    for seed in sample(300..306) {
         let mut scenario = Scenario::serving(with_a_digest(seed));
         for place in [0, 800, 16_000] {
             scenario.write(0, place, 32);
@@ -77,7 +78,7 @@ fn verify_finds_silent_corruption_and_resync_repairs_it() {
 #[test]
 fn verify_does_not_mark_writes_in_flight() {
     let protocols = [ReplicationProtocol::A, ReplicationProtocol::B, ReplicationProtocol::C];
-    for seed in 310..328 {
+    for seed in sample(310..328) {
         let mut profile = with_a_digest(seed);
         profile.protocol = protocols[(seed % 3) as usize];
         let mut scenario = Scenario::serving(profile);
@@ -104,7 +105,7 @@ fn verify_does_not_mark_writes_in_flight() {
 /// The connection is cut halfway, and the next verify resumes from there.
 #[test]
 fn interrupted_verify_resumes_where_it_stopped() {
-    for seed in 330..334 {
+    for seed in sample(330..334) {
         let mut scenario = Scenario::serving(with_a_digest(seed));
         let source = (seed % 2) as usize;
         scenario.verify(source);
@@ -126,7 +127,7 @@ fn interrupted_verify_resumes_where_it_stopped() {
 
 #[test]
 fn verify_that_starts_while_the_target_ends_the_last_one_does_not_hang() {
-    for seed in 380..400 {
+    for seed in sample(380..400) {
         let mut scenario = Scenario::serving(with_a_digest(seed));
         let source = (seed % 2) as usize;
         scenario.command(source, Command::Verify { volume: 0, start: Some(0), stop: Some(8) });

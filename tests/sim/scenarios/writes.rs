@@ -6,6 +6,7 @@ use shimai::wire::packet::ReplicationProtocol;
 
 use super::Scenario;
 use crate::profile::{MILLISECOND, Profile, SECOND};
+use crate::runner::{IS_SAMPLED, sample};
 use crate::simulation::Simulation;
 
 const PROTOCOLS: [ReplicationProtocol; 3] = [ReplicationProtocol::A, ReplicationProtocol::B, ReplicationProtocol::C];
@@ -13,7 +14,7 @@ const PROTOCOLS: [ReplicationProtocol; 3] = [ReplicationProtocol::A, Replication
 /// A flush closes an epoch whose writes are still in flight on a disk that is being detached.
 #[test]
 fn an_epoch_of_a_disk_that_is_being_detached_is_flushed_before_it_is_confirmed() {
-    for seed in 70..90 {
+    for seed in sample(70..90) {
         let mut scenario = Scenario::serving(Profile::idle(seed, 16, true));
         scenario.write(0, 100, 8);
         scenario.until_requests_done();
@@ -36,7 +37,7 @@ fn an_epoch_of_a_disk_that_is_being_detached_is_flushed_before_it_is_confirmed()
 #[test]
 fn secondary_with_a_stalled_disk_throttles_the_link_and_recovers() {
     let mut stopped = 0;
-    for seed in 100..110 {
+    for seed in sample(100..110) {
         let mut scenario = Scenario::serving(Profile::idle(seed, 64, true));
         let now = scenario.sim.now;
         scenario.sim.nodes[1].stalled_until = now + 900 * MILLISECOND;
@@ -53,13 +54,13 @@ fn secondary_with_a_stalled_disk_throttles_the_link_and_recovers() {
         scenario.until_requests_done();
         scenario.end();
     }
-    assert!(stopped > 0, "no link was fast enough to be stopped");
+    assert!(IS_SAMPLED || stopped > 0, "no link was fast enough to be stopped");
 }
 
 /// The peer answers pings, but never completes a read for the diskless Primary.
 #[test]
 fn a_peer_that_does_not_answer_a_read_is_knocked_out() {
-    for seed in 110..114 {
+    for seed in sample(110..114) {
         let mut scenario = Scenario::serving(Profile::idle(seed, 6, true));
         scenario.write(0, 0, 16);
         scenario.until_requests_done();
@@ -104,7 +105,7 @@ fn two_nodes_with_much_to_send_do_not_wait_for_each_other() {
 /// A diskless Primary flushes, and its peer loses power with acknowledged writes still in its cache.
 #[test]
 fn flush_of_a_diskless_primary_holds_after_the_peer_loses_power() {
-    for (seed, protocol) in (300..324).step_by(3).flat_map(|seed| PROTOCOLS.map(|protocol| (seed, protocol))) {
+    for (seed, protocol) in sample((300..324).step_by(3).flat_map(|seed| PROTOCOLS.map(|protocol| (seed, protocol)))) {
         let mut profile = Profile::plain(seed, 16);
         profile.protocol = protocol;
         let mut scenario = Scenario::serving(profile);
