@@ -1,67 +1,34 @@
 //! Drives the production fencing state machine for plans, with a power switch that can work, fail or falsely report
 //! success.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shimai::cluster::controller::{self, DeclinedStep};
 use shimai::cluster::execution::OperationId;
 use shimai::cluster::fencing::call::{FenceCall, FenceResult};
-use shimai::cluster::fencing::device::{FenceDevice, FenceVerb};
-use shimai::cluster::fencing::machine::{Action, Event, FenceRequest, Fencer, FencingSettings};
-use shimai::cluster::fencing::metadata::{FenceMetadata, SupportedAction};
-use shimai::cluster::fencing::report::{Confirmation, FenceReport};
-use shimai::cluster::fencing::steps::FenceAction;
+use shimai::cluster::fencing::device::FenceVerb;
+use shimai::cluster::fencing::machine::Event;
+use shimai::cluster::fencing::report::Confirmation;
 use shimai::cluster::history;
 use shimai::cluster::state::Entry;
-use shimai::model::time::Instant;
 
+use super::power::PowerAction;
 use super::process::{Input, Process};
-use super::simulation::{ClusterSimulation, HostId, NAMES, Repair, ScheduledEvent, host_of};
+use super::simulation::{ClusterSimulation, HostId, Repair, ScheduledEvent, host_of};
 use crate::profile::{MILLISECOND, SECOND};
 
 /// The delay after which a fenced host is powered on anyway, in case the fencing node died first.
 const POWER_ON_DELAY: u64 = 8 * SECOND;
 
-/// A daemon's fencing state.
-pub(crate) struct Power {
-    pub(crate) machine: Fencer,
-    /// The operation ID of the plan's pending fence action, by node.
-    fenced: BTreeMap<String, OperationId>,
-}
-
-impl Power {
-    pub(crate) fn new(now: Instant) -> Self {
-        let hosts = [("pcmk_host_list".to_owned(), NAMES.join(","))].into();
-        let actions = ["on", "off", "status"]
-            .map(|name| SupportedAction { name: name.into(), ..SupportedAction::default() })
-            .into();
-        let device = FenceDevice::read("switch", "fence_ipmilan", &hosts).expect("the device's parameters are valid");
-        let devices =
-            vec![FenceDevice { metadata: Some(FenceMetadata { actions, ..FenceMetadata::default() }), ..device }];
-        let mut machine = Fencer::default();
-        machine.handle(
-            now,
-            Event::Configured(FencingSettings { devices, ..FencingSettings::default() }),
-            &mut Vec::new(),
-        );
-        Self { machine, fenced: BTreeMap::new() }
-    }
-}
-
 impl Process {
     pub(crate) fn fence(&mut self, sim: &mut ClusterSimulation, node: String, wait: Duration, ticket: OperationId) {
-        self.power.fenced.insert(node.clone(), ticket);
-        let (incarnation, by, chance) = (self.state.start_of(&node), NAMES[self.host].into(), sim.rng.next());
-        let (fence_action, attributes) = (FenceAction::Reboot, BTreeMap::new());
-        let request =
-            FenceRequest { node, incarnation, wish: fence_action, by, attributes, wait, is_persistent: false, chance };
-        self.notify_fencing(sim, Event::Requested(request));
+        let incarnation = self.state.start_of(&node);
+        let event = self.power.request((node, incarnation), wait, ticket, sim.rng.next());
+        self.notify_fencing(sim, event);
     }
 
     pub(crate) fn withdraw_fencing(&mut self, sim: &mut ClusterSimulation) {
-        for node in self.power.fenced.clone().into_keys() {
-            self.notify_fencing(sim, Event::Withdrawn { node });
+        for event in self.power.withdrawals() {
+            self.notify_fencing(sim, event);
         }
     }
 
@@ -76,30 +43,17 @@ impl Process {
     }
 
     pub(crate) fn notify_fencing(&mut self, sim: &mut ClusterSimulation, event: Event) {
-        let mut actions = Vec::new();
-        self.power.machine.handle(self.clock, event, &mut actions);
-        self.power.machine.check();
-        for action in actions {
+        for action in self.power.handle(self.clock, event) {
             match action {
-                Action::Run(call) => {
+                PowerAction::Call(call) => {
                     let at = sim.now + sim.rng.spread(MILLISECOND, SECOND);
                     sim.schedule(
                         at,
-                        ScheduledEvent::PowerSwitch {
-                            host: self.host,
-                            start: self.incarnation.counter,
-                            call: Box::new(call),
-                        },
+                        ScheduledEvent::PowerSwitch { host: self.host, start: self.incarnation.counter, call },
                     );
                 }
-                Action::Report(FenceReport::Confirmed(confirmation)) => self.on_fenced(sim, confirmation),
-                Action::Report(FenceReport::Failed(failure)) if failure.is_final => {
-                    self.fail_fencing(sim, &failure.node)
-                }
-                Action::Report(FenceReport::Void { node, .. } | FenceReport::Refused { node, .. }) => {
-                    self.fail_fencing(sim, &node)
-                }
-                Action::Report(_) => {}
+                PowerAction::Confirmed(confirmation) => self.on_fenced(sim, confirmation),
+                PowerAction::Failed(node) => self.fail_fencing(sim, &node),
             }
         }
     }
@@ -120,9 +74,8 @@ impl Process {
     }
 
     fn fail_fencing(&mut self, sim: &mut ClusterSimulation, node: &str) {
-        if let Some(ticket) = self.power.fenced.remove(node) {
-            let declined = DeclinedStep { ticket, reason: "it is not fenced for this plan".into() };
-            sim.send_input(self.host, 0, Input::Event(controller::Event::Declined(declined)));
+        if let Some(event) = self.power.decline(node) {
+            sim.send_input(self.host, 0, Input::Event(event));
         }
     }
 }

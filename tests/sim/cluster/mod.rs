@@ -9,6 +9,7 @@
 //! invariants, history        the checks
 //! process, two_node          one daemon's state machines and I/O
 //! replica, address, fencing  what a daemon manages
+//! power                      the fencing state machine and its device
 //! replacement                planned replacements of a daemon
 //! raft                       the model log
 //! clients                    applications
@@ -27,6 +28,7 @@ mod history;
 mod fencing;
 mod invariants;
 mod operator;
+pub(crate) mod power;
 mod process;
 pub(crate) mod raft;
 mod replacement;

@@ -10,7 +10,7 @@ use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId
 use shimai::model::time::Instant;
 
 use super::address::AddressLease;
-use super::fencing::Power;
+use super::power::Power;
 use super::raft::{Message, Payload, Raft};
 use super::replica::VolumeRequest;
 use super::simulation::{ClusterSimulation, FenceRequest, HostId, NAMES, Repair, ScheduledEvent, host_of};
@@ -141,7 +141,7 @@ impl Process {
             open: BTreeMap::new(),
             retries: vec![(Entry::Start { node, incarnation }, 0, 0)],
             leadership_checks: Vec::new(),
-            power: Power::new(clock),
+            power: Power::new(clock, NAMES[host], &NAMES),
             renewing: BTreeMap::new(),
             clock,
             renewed_at: clock,
@@ -432,10 +432,8 @@ impl Process {
     /// Schedules a wake-up for the earliest deadline of the state machines.
     fn schedule_wake(&mut self, sim: &mut ClusterSimulation) {
         let pair = self.pair.as_ref().and_then(TwoNodeFailover::next_deadline);
-        let deadline = pair
-            .into_iter()
-            .chain(self.power.machine.next_deadline())
-            .fold(self.controller.next_deadline(), Instant::min);
+        let deadline =
+            pair.into_iter().chain(self.power.next_deadline()).fold(self.controller.next_deadline(), Instant::min);
         let at = sim.when(self.host, deadline).max(sim.now + MILLISECOND);
         if self.wake_at.is_none_or(|earlier| at < earlier) {
             self.wake_at = Some(at);

@@ -16,6 +16,9 @@ use crate::contents::SECTOR;
 use crate::profile::{MICROSECOND, MILLISECOND};
 
 const EXTRA_BURSTS_MAX: u32 = 16;
+/// A number below this one selects the kind of a request. The highest numbers are plain writes.
+const CHOICES: u64 = 100;
+const READS: Range<u64> = 12..28;
 
 #[derive(Debug)]
 enum Operation {
@@ -23,10 +26,19 @@ enum Operation {
         stamp: Stamp,
         fua: bool,
     },
+    /// A FUA write on a node that is promoted outside the cluster.
+    WriteAlone(Stamp),
     /// A flush, with each cell's last acknowledged write when it was submitted.
     Flush(Vec<Stamp>),
     /// A read, with the same for its own cells.
     Read(Vec<Stamp>),
+}
+
+/// A request for a given cell of the first volume, instead of a random one.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Chosen {
+    Read(usize),
+    Write(usize),
 }
 
 #[derive(Debug)]
@@ -44,7 +56,7 @@ pub(super) struct Clients {
     pending: BTreeMap<u64, Pending>,
     next_request: u64,
     extra_bursts: u32,
-    /// The cell at which a large burst continues.
+    /// The cell at which the next request to a large volume continues.
     cursor: usize,
     /// When the last request that succeeded was submitted.
     pub(super) last_success: Option<u64>,
@@ -93,24 +105,53 @@ impl Simulation {
         for host in 0..self.hosts.len() {
             let waiting = self.clients.pending.values().filter(|pending| pending.host == host).count() as u64;
             for _ in 0..count.min((2 * self.profile.burst_max).saturating_sub(waiting)) {
-                self.send_request(host);
+                self.send_request(host, None);
             }
         }
     }
 
-    fn send_request(&mut self, host: HostId) {
-        let volume = self.rng.below(self.profile.volumes as u64) as usize;
+    /// Writes to more extents than the activity log holds, so that the writes after it cause evictions.
+    pub(super) fn fill_activity_log(&mut self) {
+        if let Some(holder) = self.log.holder() {
+            for index in 0..self.profile.blocks.len() {
+                self.send_request(holder, Some(Chosen::Write(2 * index)));
+            }
+        }
+    }
+
+    /// Sends one request to a host, if it is Primary.
+    pub(super) fn send_request(&mut self, host: HostId, chosen: Option<Chosen>) {
+        let volume = if chosen.is_some() { 0 } else { self.any_volume() };
         let Some(replica) = self.running(host).filter(|it| it.resource.role() == Role::Primary) else { return };
         let (tenure, sectors) = (replica.resource.tenure(), replica.resource.device_sectors(volume));
-        let Some(cells) = self.pick_cells(sectors) else { return };
+        let is_alone = replica.is_alone;
+        let (cells, choice) = match chosen {
+            Some(Chosen::Read(cell)) => (Some(cell..cell + 1), READS.start),
+            Some(Chosen::Write(cell)) => (Some(cell..cell + 1), CHOICES - 1),
+            None => (self.pick_cells(sectors), self.rng.below(CHOICES)),
+        };
+        let Some(cells) = cells.filter(|cells| self.profile.sector_of(cells.start) < sectors) else { return };
         let start = Sector(self.profile.sector_of(cells.start));
         let range = SectorRange { start, sectors: cells.len() as u64 * CELL_SECTORS };
         let ledger = &mut self.ledger.cells[volume];
         let answered = |cells: Range<usize>| ledger[cells].iter().map(|cell| cell.answered).collect();
-        let (kind, operation) = match self.rng.below(100) {
-            0..12 if self.profile.burst_max < 10 => (RequestKind::Flush, Operation::Flush(answered(0..ledger.len()))),
-            12..28 => (RequestKind::Read(range), Operation::Read(answered(cells.clone()))),
-            choice => {
+        let (kind, operation) = match choice {
+            _ if is_alone => {
+                self.ledger.last_stamp += 1;
+                let stamp = self.ledger.last_stamp;
+                ledger[cells.clone()].iter_mut().for_each(|cell| cell.submitted = stamp);
+                self.hosts[host].excuses.swapped_after = Some(self.hosts[host].starts);
+                (
+                    RequestKind::Write { start, payload: stamped(stamp, cells.len()), fua: true },
+                    Operation::WriteAlone(stamp),
+                )
+            }
+            _ if READS.contains(&choice) => (RequestKind::Read(range), Operation::Read(answered(cells.clone()))),
+            // Frequent flushes would keep a large burst from filling the activity log with pending writes.
+            0..12 if choice == 0 || self.profile.burst_max < 10 => {
+                (RequestKind::Flush, Operation::Flush(answered(0..ledger.len())))
+            }
+            _ => {
                 self.ledger.last_stamp += 1;
                 let (stamp, fua) = (self.ledger.last_stamp, self.rng.chance(150));
                 let kind = match choice {
@@ -134,13 +175,15 @@ impl Simulation {
         self.handle(host, Event::Request(Request { id: RequestId(id), volume, kind }));
     }
 
-    /// Picks up to four adjacent cells inside a device of `sectors` sectors. Large bursts visit the blocks in turn.
+    /// Picks up to four adjacent cells inside a device of `sectors` sectors. On a large volume, most requests visit
+    /// the blocks in turn, so that each needs the extent that the activity log has evicted.
     fn pick_cells(&mut self, sectors: u64) -> Option<Range<usize>> {
         let count = self.profile.cells_in((0, sectors)).end;
-        self.clients.cursor += 2;
-        let first = match self.profile.burst_max {
-            ..10 => self.rng.below(count as u64) as usize,
-            _ => self.clients.cursor.checked_rem(count)?,
+        let first = if self.profile.is_large() && self.rng.chance(900) {
+            self.clients.cursor += 2;
+            self.clients.cursor.checked_rem(count)?
+        } else {
+            self.rng.below(count as u64) as usize
         };
         let start = self.profile.sector_of(first);
         let is_adjacent = |cell: &usize| self.profile.sector_of(*cell) == start + (cell - first) as u64 * CELL_SECTORS;
@@ -159,10 +202,17 @@ impl Simulation {
                 return self
                     .fail("A1", format_args!("a request fails although only the remote site is cut off: {error}"));
             }
+            Err(RequestError::Disk | RequestError::NoData) if self.has_only_one_bad_sector() => {
+                return self.fail("D9", format_args!("request {} fails although another copy has the block", id.0));
+            }
             Err(_) => return,
         };
+        if let Operation::WriteAlone(stamp) = pending.operation {
+            return self.hosts[host].alone.writes.extend(pending.cells.map(|cell| (pending.volume, cell, stamp)));
+        }
         self.count("requests answered");
         self.check_lease(host, pending.tenure);
+        self.on_device_reply(host, matches!(pending.operation, Operation::Write { .. }));
         let limit = self.profile.latency_limit.filter(|_| self.clients.last_success.is_some() && self.faults.is_active);
         if limit.is_some_and(|limit| self.now - pending.since > limit) {
             self.fail("A1", format_args!("request {} has waited for the remote site", id.0));
@@ -187,6 +237,7 @@ impl Simulation {
                     }
                 }
             }
+            Operation::WriteAlone(_) => unreachable!("the cluster has not acknowledged it"),
             Operation::Read(answered) => self.on_read(volume, cells, &answered, &parts.concat()),
         }
     }

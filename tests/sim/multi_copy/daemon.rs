@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shimai::cluster::controller::{Action, Contact, Controller, Event, LeaderTerm, MembershipView};
-use shimai::cluster::grants::LeaseTiming;
-use shimai::cluster::state::{ClusterState, Entry, Incarnation, LeaderId};
+use shimai::cluster::fencing::machine;
+use shimai::cluster::grants::{FailoverMethod, LeaseTiming, TwoNodeEvent};
+use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
 use shimai::model::copies::{CopyReport, GrantView};
 use shimai::model::time::Instant;
 
 use super::replica::ReplicaInput;
 use super::simulation::{HostId, Input, NAMES, RESOURCE, Scheduled, Simulation, host_of};
+use super::two_node::TwoNode;
+use crate::cluster::power::Power;
 use crate::cluster::raft::{Message, Payload, Raft};
 use crate::profile::{MICROSECOND, MILLISECOND, SECOND};
 
@@ -24,6 +27,8 @@ pub(super) enum DaemonInput {
     Message {
         from: HostId,
         start: Incarnation,
+        /// The sender's voter-set epoch.
+        epoch: Charter,
         message: ControlMessage,
     },
     /// An event from the replica.
@@ -32,6 +37,8 @@ pub(super) enum DaemonInput {
     /// An entry from an operator.
     Propose(Box<Entry>),
     Force,
+    Fencing(Box<machine::Event>),
+    TwoNode(TwoNodeEvent),
     Tick,
     Wake,
 }
@@ -40,6 +47,8 @@ pub(super) enum DaemonInput {
 #[derive(Debug)]
 pub(super) enum ControlMessage {
     Raft(Message),
+    /// The heartbeat of two-node failover, which is sent whether or not Raft runs.
+    Heartbeat(Incarnation),
     /// A proposal to the leader. `by` is set if only that leader may write the entry.
     Propose {
         entry: Box<Entry>,
@@ -60,20 +69,20 @@ pub(super) enum Queue {
 }
 
 pub(super) struct Daemon {
-    host: HostId,
-    incarnation: Incarnation,
+    pub(super) host: HostId,
+    pub(super) incarnation: Incarnation,
     pub(super) raft: Raft,
     pub(super) state: Arc<ClusterState>,
-    applied: usize,
+    pub(super) applied: usize,
     /// The number of entries committed before this start. They are replayed without notifying the controller.
     replayed: usize,
     /// The time until which the daemon does not apply the log.
     pub(super) stalled_until: u64,
     pub(super) controller: Controller,
     needs_look: bool,
-    has_quorum: bool,
+    pub(super) has_quorum: bool,
     contacts: [Option<Contact>; NAMES.len()],
-    leader_term: Option<LeaderId>,
+    pub(super) leader_term: Option<LeaderId>,
     leader_terms: u64,
     /// The log's length when this leader term began.
     inherited: usize,
@@ -89,8 +98,13 @@ pub(super) struct Daemon {
     pub(super) view: Option<GrantView>,
     /// The arrival time of the last message in each [`Queue`].
     pub(super) arrivals: [u64; 3],
-    clock: Instant,
+    pub(super) clock: Instant,
     wake_at: Option<u64>,
+    pub(super) power: Power,
+    pub(super) two_node: Option<TwoNode>,
+    pub(super) is_raft_stopped: bool,
+    /// When Raft was stopped for a two-node failover, until the next leader term begins.
+    pub(super) sole_voter_since: Option<Instant>,
 }
 
 /// Returns the delay of the next message in a queue whose last message arrives at `last`, and updates that.
@@ -128,6 +142,10 @@ impl Daemon {
             arrivals: [0; 3],
             clock,
             wake_at: None,
+            power: Power::new(clock, NAMES[host], &NAMES),
+            two_node: sim.profile.failover.map(|_| TwoNode::new(host, incarnation, clock)),
+            is_raft_stopped: false,
+            sole_voter_since: None,
         }
     }
 
@@ -136,7 +154,10 @@ impl Daemon {
         self.apply_committed(sim);
         let is_timer = matches!(input, DaemonInput::Tick | DaemonInput::Wake);
         match input {
-            DaemonInput::Message { from, start, message } => self.on_message(sim, from, start, message),
+            DaemonInput::Message { epoch, message, .. } if epoch != self.raft.store.epoch => {
+                self.on_other_epoch(sim, epoch, &message);
+            }
+            DaemonInput::Message { from, start, message, .. } => self.on_message(sim, from, start, message),
             DaemonInput::Event(event) => self.notify_controller(sim, *event),
             DaemonInput::Report(report) => {
                 self.controller.on_copy_report(RESOURCE, *report);
@@ -148,6 +169,8 @@ impl Daemon {
                     self.send_to_leader(sim, ControlMessage::Event(Box::new(Event::Force(force))), 0);
                 }
             }
+            DaemonInput::Fencing(event) => self.notify_fencing(sim, *event),
+            DaemonInput::TwoNode(event) => self.notify_two_node(sim, event),
             DaemonInput::Tick => self.on_tick(sim),
             DaemonInput::Wake => self.needs_look |= self.wake_at.take_if(|at| *at <= sim.now).is_some(),
         }
@@ -171,9 +194,18 @@ impl Daemon {
     fn on_tick(&mut self, sim: &mut Simulation) {
         let jitter = sim.rng.below(10 * MILLISECOND);
         sim.send_input(self.host, TICK + jitter, Input::Daemon(DaemonInput::Tick));
-        let mut out = Vec::new();
-        self.raft.tick(self.clock.as_nanos(), &mut sim.rng, &mut out);
-        self.send_raft(sim, out);
+        if !self.is_raft_stopped {
+            let mut out = Vec::new();
+            self.raft.tick(self.clock.as_nanos(), &mut sim.rng, &mut out);
+            if self.two_node.is_some() {
+                self.raft.update_voters(None, self.clock.as_nanos(), &mut out);
+            }
+            self.send_raft(sim, out);
+        }
+        if self.power.next_deadline().is_some_and(|at| at <= self.clock) {
+            self.notify_fencing(sim, machine::Event::Timer);
+        }
+        self.watch_peer(sim);
         self.propose_again(sim);
         if sim.hosts[self.host].replica.as_ref().is_some_and(|replica| replica.is_starting()) {
             sim.send_input(self.host, 0, Input::Replica(ReplicaInput::ContinueStart));
@@ -183,6 +215,8 @@ impl Daemon {
     fn on_message(&mut self, sim: &mut Simulation, from: HostId, start: Incarnation, message: ControlMessage) {
         self.contacts[from] = Some(Contact { heard: self.clock, start: Some(start) });
         match message {
+            ControlMessage::Heartbeat(incarnation) => self.notify_two_node(sim, TwoNodeEvent::Heard { incarnation }),
+            ControlMessage::Raft(_) | ControlMessage::Propose { .. } if self.is_raft_stopped => {}
             ControlMessage::Raft(message) => {
                 let mut out = Vec::new();
                 self.raft.receive(from, message, self.clock.as_nanos(), &mut out);
@@ -206,10 +240,11 @@ impl Daemon {
         }
     }
 
-    fn send(&self, sim: &mut Simulation, to: HostId, message: ControlMessage, delay: u64) {
+    pub(super) fn send(&self, sim: &mut Simulation, to: HostId, message: ControlMessage, delay: u64) {
         if sim.now >= sim.control_cut_until[self.host][to] {
             let delay = delay + sim.rng.spread(MILLISECOND / 10, 2 * MILLISECOND) + sim.random_delay(200, SECOND);
-            let input = Input::Daemon(DaemonInput::Message { from: self.host, start: self.incarnation, message });
+            let (from, start, epoch) = (self.host, self.incarnation, self.raft.store.epoch);
+            let input = Input::Daemon(DaemonInput::Message { from, start, epoch, message });
             sim.after(delay, Scheduled::Input { host: to, start: None, input });
         }
     }
@@ -225,7 +260,7 @@ impl Daemon {
     }
 
     /// Appends an entry to the log if this member is the leader.
-    fn write(&mut self, sim: &mut Simulation, entry: Entry, by: Option<LeaderId>) {
+    pub(super) fn write(&mut self, sim: &mut Simulation, entry: Entry, by: Option<LeaderId>) {
         let mut out = Vec::new();
         let index = self.raft.propose(Payload::Command(entry), self.clock.as_nanos(), &mut out);
         self.open_grants.extend(index.filter(|_| by.is_some() && by == self.leader_term));
@@ -235,6 +270,11 @@ impl Daemon {
     fn propose(&self, sim: &mut Simulation, entry: Box<Entry>) {
         let delay = sim.random_delay(15, SECOND);
         self.send_to_leader(sim, ControlMessage::Propose { entry, by: None }, delay);
+    }
+
+    pub(super) fn propose_until_applied(&mut self, sim: &mut Simulation, entry: Entry) {
+        self.retries.push((entry, 0, sim.log.len()));
+        self.propose_again(sim);
     }
 
     fn propose_again(&mut self, sim: &mut Simulation) {
@@ -252,11 +292,12 @@ impl Daemon {
         if self.applied < self.replayed {
             (self.state, self.applied) = (sim.log.after(self.replayed - 1).0, self.replayed);
         }
-        let leads = self.raft.leader_id();
+        let leads = self.raft.leader_id().filter(|_| !self.is_raft_stopped);
         if std::mem::replace(&mut self.leader_term, leads) != leads {
             (self.open_grants, self.leadership_checks) = Default::default();
             (self.leader_terms, self.inherited) = (self.leader_terms + 1, self.raft.store.log.len());
-            let term = leads.map(|id| LeaderTerm { number: self.leader_terms, id, since: self.clock });
+            let since = self.sole_voter_since.take_if(|_| leads.is_some()).unwrap_or(self.clock);
+            let term = leads.map(|id| LeaderTerm { number: self.leader_terms, id, since });
             self.notify_controller(sim, Event::Reign(term));
         }
         while self.applied < self.raft.committed && sim.now >= self.stalled_until {
@@ -280,6 +321,7 @@ impl Daemon {
             if is_ours {
                 self.notify_controller(sim, Event::Written(entry));
             }
+            self.apply_to_fencing(sim, entry, is_news);
         }
         if self.open_grants.extract_if(.., |index| *index == self.applied).count() > 0 {
             self.notify_controller(sim, Event::Decided(RESOURCE.into()));
@@ -288,15 +330,15 @@ impl Daemon {
 
     /// Lets the controller do all work that is due, if anything has happened.
     fn look(&mut self, sim: &mut Simulation) {
-        let has_quorum = self.raft.last_majority_contact(self.clock.as_nanos()).is_some();
+        let has_quorum = !self.is_raft_stopped && self.raft.last_majority_contact(self.clock.as_nanos()).is_some();
         if std::mem::replace(&mut self.has_quorum, has_quorum) == has_quorum && !self.needs_look {
             return;
         }
         self.contacts[self.host] = Some(Contact { heard: self.clock, start: Some(self.incarnation) });
         let contacts = NAMES.iter().zip(self.contacts).filter(|_| self.leader_term.is_some());
         let contacts = contacts.filter_map(|(name, contact)| Some(((*name).to_owned(), contact?))).collect();
-        let charter = self.raft.store.epoch;
-        let view = MembershipView { charter, has_quorum, freezes: false, is_vetoed: false, contacts };
+        let (charter, freezes) = (self.raft.store.epoch, sim.profile.failover == Some(FailoverMethod::Fencing));
+        let view = MembershipView { charter, has_quorum, freezes, is_vetoed: false, contacts };
         self.notify_controller(sim, Event::Look(view));
         self.controller.check();
         self.needs_look = false;
@@ -326,10 +368,7 @@ impl Daemon {
     fn perform(&mut self, sim: &mut Simulation, action: Action) {
         let event = |event| ControlMessage::Event(Box::new(event));
         match action {
-            Action::Insist(entry) => {
-                self.retries.push((*entry, 0, sim.log.len()));
-                self.propose_again(sim);
-            }
+            Action::Insist(entry) => self.propose_until_applied(sim, *entry),
             Action::Propose(entry) => self.propose(sim, entry),
             Action::Grant { resource, entry } => {
                 let (entry, delay) = (Box::new(Entry::Grant { resource, entry }), sim.random_delay(8, SECOND));
@@ -354,10 +393,16 @@ impl Daemon {
                 self.send_to_replica(sim, Queue::Orders, ReplicaInput::Order { ticket, order: Box::new(order) });
             }
             Action::Log(level, message) => sim.note(|| format!("{}: manager [{level:?}] {message}", NAMES[self.host])),
-            Action::Fence { .. } | Action::FenceSelf(_) | Action::Run { .. } | Action::Consult { .. } => {
-                unreachable!("the cluster has no fence devices, agents or policy")
+            Action::Fence { node, ticket, delay, .. } => {
+                let incarnation = self.state.start_of(&node);
+                let event = self.power.request((node, incarnation), delay, ticket, sim.rng.next());
+                self.notify_fencing(sim, event);
             }
-            Action::WithdrawFencing | Action::Kill(_) | Action::Result(_) => {}
+            Action::WithdrawFencing => self.power.withdrawals().into_iter().for_each(|it| self.notify_fencing(sim, it)),
+            Action::FenceSelf(_) | Action::Run { .. } | Action::Consult { .. } => {
+                unreachable!("the cluster has no watchdog, agents or policy")
+            }
+            Action::Kill(_) | Action::Result(_) => {}
         }
     }
 }

@@ -1,11 +1,12 @@
 //! The backing devices of a host, and the simulation of the engine's disk I/O.
 
 use bytes::Bytes;
-use shimai::metadata::activity_record::initialised_block;
+use shimai::metadata::activity_record::{ActivityRecord, initialised_block};
 use shimai::metadata::layout::{Format, Layout, Placement, Striping};
 use shimai::metadata::superblock::{DeviceFlags, Superblock};
 use shimai::model::generation_id::GenerationId;
 use shimai::model::ids::{NodeId, Ticket};
+use shimai::model::state::Role;
 use shimai::replica::action::{Area, DiskOperation};
 use shimai::replica::event::{DeviceFacts, Event, RememberedSizes};
 
@@ -160,8 +161,19 @@ impl Simulation {
         | DiskOperation::Flush { area }) = operation;
         self.note(|| format!("{}: disk {volume} #{} {area:?} {}", NAMES[host], ticket.0, describe(&operation)));
         match (area, span_of(&operation)) {
-            (Area::Data, Some((span, true))) => self.check_resync_extent(host, volume, span),
-            (Area::Metadata, Some((_, true))) => self.maybe_trigger_fault(20),
+            (Area::Data, Some((span, true))) => {
+                self.check_overwrite(host);
+                self.check_resync_extent(host, volume, span);
+            }
+            (Area::Data, Some(((start, end), false)))
+                if self.hosts[host].storage.devices[volume].unreadable.range(start..end).next().is_some() =>
+            {
+                self.count("reads of a bad sector");
+            }
+            (Area::Metadata, Some((_, true))) => {
+                self.count_evictions(host, &operation);
+                self.maybe_trigger_fault(20);
+            }
             _ => {}
         }
         let Some(run) = self.hosts[host].replica.as_ref().filter(|it| it.holds[volume]).map(|it| it.run) else {
@@ -179,6 +191,19 @@ impl Simulation {
         match storage.devices[device].begin(run, ticket, operation, fails, others, &mut self.rng) {
             Ok(number) => self.after(delay, Scheduled::DiskEnds { host, device, number }),
             Err(text) => self.fail("disk", format_args!("{}: {text}", NAMES[host])),
+        }
+    }
+
+    /// Counts the extents that a metadata write evicts, if it is an activity log record.
+    fn count_evictions(&mut self, host: HostId, operation: &DiskOperation) {
+        let DiskOperation::Write { payload, .. } = operation else { return };
+        let Ok(ActivityRecord { updates, context, .. }) = ActivityRecord::decode(payload) else { return };
+        let is_primary = self.running(host).is_some_and(|replica| replica.resource.role() == Role::Primary);
+        // The log is so small that the context of each record has all slots.
+        for (slot, _) in updates {
+            if context[usize::from(slot)].is_some() {
+                self.count(if is_primary { "evictions on a Primary" } else { "evictions on a copy" });
+            }
         }
     }
 
@@ -232,6 +257,7 @@ impl Simulation {
             storage.grow(host);
         }
         self.hosts[host].storage = storage;
+        self.hosts[host].alone.writes.clear();
         self.ledger.may_resync_all = true;
     }
 }

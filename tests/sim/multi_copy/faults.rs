@@ -4,6 +4,8 @@
 use shimai::model::state::{DiskState, Role};
 use shimai::replica::event::Command;
 
+use super::alone::QUORUM_LOSS_TIME;
+use super::clients::Chosen;
 use super::daemon::DaemonInput;
 use super::disks::Storage;
 use super::profile::{Fault, Step};
@@ -17,6 +19,7 @@ pub(super) enum Repair {
     Resume(HostId),
     Start(HostId),
     Disk(HostId),
+    BadSector(HostId, u64),
     Standby,
     ResumeSync(HostId),
 }
@@ -33,6 +36,8 @@ pub(super) struct Faults {
     is_triggered: bool,
     /// The number of faults so far, with one for each host that a fault has hit.
     pub(super) injected: u64,
+    /// True once a sector has become unreadable while the resource was healthy and had a copy to spare.
+    has_hidden_bad_sector: bool,
     /// When the last fault ends.
     pub(super) busy_until: u64,
     /// An image of one host's disks, with the generation number when it was taken.
@@ -52,8 +57,13 @@ impl Simulation {
         for step in self.profile.script.clone() {
             self.after(step.at, Scheduled::Step(step));
         }
-        if self.profile.faults.contains(&Fault::OldImage) {
-            self.take_image();
+        let scripted = self.profile.script.iter().find(|step| step.fault == Fault::OldImage).map(|step| step.hosts[0]);
+        if scripted.is_some() || self.profile.faults.contains(&Fault::OldImage) {
+            let host = scripted.unwrap_or_else(|| self.any_host());
+            self.take_image(host);
+        }
+        if self.profile.is_large() {
+            self.fill_activity_log();
         }
     }
 
@@ -120,6 +130,7 @@ impl Simulation {
     }
 
     fn inject(&mut self, fault: Fault, [host, other]: [HostId; 2], duration: u64) {
+        let duration = if fault == Fault::PromoteAlone { duration + QUORUM_LOSS_TIME } else { duration };
         let until = self.now + duration;
         self.note(|| {
             format!("FAULT {fault:?} on {} ({}) for {} ms", NAMES[host], NAMES[other], duration / MILLISECOND)
@@ -141,13 +152,19 @@ impl Simulation {
             Fault::CutAllData => others.for_each(|other| self.block_both(host, other, until)),
             Fault::CutSites => self.cut_sites(until),
             Fault::Reset => self.reset_connection(host),
-            Fault::Exclude | Fault::Isolate => others.for_each(|other| {
-                self.cut_control(host, other, until);
-                self.cut_control(other, host, until);
-                if fault == Fault::Isolate {
-                    self.block_both(host, other, until);
+            Fault::Exclude => self.exclude(host, until),
+            Fault::Isolate => {
+                self.exclude(host, until);
+                others.for_each(|other| self.block_both(host, other, until));
+            }
+            Fault::PromoteAlone => {
+                // The operator may be wrong in confirming that the other members are off.
+                if self.rng.chance(300) {
+                    self.cut_power(others, duration);
                 }
-            }),
+                self.exclude(host, until);
+                self.continue_alone(host, until);
+            }
             Fault::Pause => {
                 self.pause(host);
                 self.after(duration, Scheduled::Repair(Repair::Resume(host)));
@@ -160,6 +177,7 @@ impl Simulation {
                 self.hosts[host].storage.devices.iter_mut().for_each(|device| device.dead = true);
                 self.after(duration, Scheduled::Repair(Repair::Disk(host)));
             }
+            Fault::BadSector => self.break_sector(host, duration),
             Fault::DiskStall => self.hosts[host].storage.stalled_until = until,
             Fault::Detach => {
                 let (volume, force) = (self.any_volume(), self.rng.coin());
@@ -168,7 +186,10 @@ impl Simulation {
             }
             Fault::BlankDisk => _ = self.swap_disks(host, Storage::new(&self.profile, host, None), duration),
             Fault::OldImage => self.restore_image(duration),
-            Fault::Invalidate => self.invalidate(host),
+            Fault::Invalidate => {
+                let volume = self.any_volume();
+                self.invalidate(host, volume);
+            }
             Fault::Lag => self.hosts[host].daemon.iter_mut().for_each(|daemon| daemon.stalled_until = until),
             Fault::Move => self.change_settings(|desired| desired.promoted = Some(host)),
             Fault::Standby => {
@@ -198,6 +219,7 @@ impl Simulation {
             Repair::Resume(host) => self.resume(host),
             Repair::Start(host) => self.start(host),
             Repair::Disk(host) => self.hosts[host].storage.devices.iter_mut().for_each(|device| device.dead = false),
+            Repair::BadSector(host, sector) => _ = self.hosts[host].storage.devices[0].unreadable.remove(&sector),
             Repair::Standby => self.change_settings(|desired| desired.standby = None),
             Repair::ResumeSync(host) if self.is_paused(host) => {
                 self.after(100 * MILLISECOND, Scheduled::Repair(repair))
@@ -206,7 +228,25 @@ impl Simulation {
         }
     }
 
-    fn any_volume(&mut self) -> usize {
+    /// Makes a sector unreadable until it is written or `duration` is over. A client usually reads it at once; otherwise a
+    /// resync or a verify may be the first.
+    fn break_sector(&mut self, host: HostId, duration: u64) {
+        let cell = self.rng.below(2 * self.profile.blocks.len() as u64) as usize;
+        let sector = self.profile.sector_of(cell);
+        self.hosts[host].storage.devices[0].unreadable.insert(sector);
+        self.after(duration, Scheduled::Repair(Repair::BadSector(host, sector)));
+        self.faults.has_hidden_bad_sector = self.log.members.len() > 1 && self.recovery_blocker().is_none();
+        if let Some(holder) = self.log.holder().filter(|_| self.rng.chance(700)) {
+            self.send_request(holder, Some(Chosen::Read(cell)));
+        }
+    }
+
+    /// True if the only fault so far is a bad sector that no client may notice (D9).
+    pub(super) fn has_only_one_bad_sector(&self) -> bool {
+        self.faults.has_hidden_bad_sector && self.faults.injected == 1
+    }
+
+    pub(super) fn any_volume(&mut self) -> usize {
         self.rng.below(self.profile.volumes as u64) as usize
     }
 
@@ -219,6 +259,13 @@ impl Simulation {
 
     fn cut_control(&mut self, from: HostId, to: HostId, until: u64) {
         self.control_cut_until[from][to] = until.max(self.control_cut_until[from][to]);
+    }
+
+    fn exclude(&mut self, host: HostId, until: u64) {
+        for other in (0..self.hosts.len()).filter(|other| *other != host) {
+            self.cut_control(host, other, until);
+            self.cut_control(other, host, until);
+        }
     }
 
     fn block_both(&mut self, one: HostId, other: HostId, until: u64) {
@@ -235,7 +282,7 @@ impl Simulation {
         }
     }
 
-    fn crash(&mut self, host: HostId, is_power_lost: bool, duration: u64) {
+    pub(super) fn crash(&mut self, host: HostId, is_power_lost: bool, duration: u64) {
         self.kill(host, is_power_lost);
         self.after(duration, Scheduled::Repair(Repair::Start(host)));
     }
@@ -250,7 +297,7 @@ impl Simulation {
     }
 
     /// True if `host` has a copy that can be destroyed, because another member of the in-sync set has the data.
-    fn is_expendable(&self, host: HostId) -> bool {
+    pub(super) fn is_expendable(&self, host: HostId) -> bool {
         let has_data = |other: &HostId| *other != host && self.hosts[*other].excuses.has_data();
         self.log.copies().is_some_and(|it| it.set.has_copy(NAMES[host])) && self.log.members.iter().any(has_data)
     }
@@ -269,8 +316,7 @@ impl Simulation {
     }
 
     /// Takes an image of a running host's disks. It holds what a power loss would leave.
-    fn take_image(&mut self) {
-        let host = self.any_host();
+    fn take_image(&mut self, host: HostId) {
         let mut image = self.hosts[host].storage.clone();
         image.lose_power(&self.profile, &mut self.rng);
         self.faults.image = self.log.copies().map(|copies| (host, image, copies.number));
@@ -294,12 +340,12 @@ impl Simulation {
         }
     }
 
-    fn invalidate(&mut self, host: HostId) {
+    pub(super) fn invalidate(&mut self, host: HostId, volume: usize) {
         if self.is_expendable(host) && self.running(host).is_some_and(|it| it.resource.role() != Role::Primary) {
             self.count("copies invalidated");
             self.hosts[host].excuses.has_lost_disk = true;
             self.ledger.may_resync_all = true;
-            let volume = self.any_volume();
+            self.discard_writes_made_alone(host);
             self.admin_command(host, Command::Invalidate { volume });
         }
     }

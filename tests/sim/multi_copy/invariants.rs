@@ -19,7 +19,7 @@ use crate::disk::Span;
 pub(super) struct Excuses {
     /// The last stamp, and the daemon's incarnation, when the host last lost its volatile cache.
     lost_cache: Option<(Stamp, u64)>,
-    /// The incarnation after which the disks were swapped for blank or old ones, until they are resynced.
+    /// The incarnation after which the disks were swapped for blank or old ones, or written alone, until they are resynced.
     pub(super) swapped_after: Option<u64>,
     /// True from a forced grant until the host is Primary. Its disks may be Inconsistent meanwhile.
     pub(super) is_forced: bool,
@@ -59,12 +59,18 @@ impl Simulation {
         let is_consistent = |volume| state.replica.as_ref().is_some_and(|it| it.disk(volume) >= DiskState::Outdated);
         self.ledger.may_resync_all |= !(0..self.profile.volumes).all(is_consistent);
         for (volume, cells) in self.ledger.cells.iter_mut().enumerate() {
+            let size = state.replica.as_ref().map(|it| it.resource.device_sectors(volume)).filter(|size| *size > 0);
             for (cell, known) in cells.iter_mut().enumerate() {
+                if size.is_some_and(|size| self.profile.sector_of(cell) >= size) {
+                    // The volume is cut back to this copy, so the cell is no longer part of it.
+                    (known.answered, known.flushed) = (0, 0);
+                }
                 let stable = stamp_in(state.storage.devices[volume].stable.sector(self.profile.sector_of(cell)));
                 known.answered = known.answered.min(known.latest_for(state.storage.stamps[volume][cell]));
                 known.flushed = known.flushed.min(known.latest_for(stable)).min(known.answered);
             }
         }
+        self.keep_writes_made_alone(host);
     }
 
     /// Checks a replica's new report, and counts what it shows.
@@ -255,7 +261,10 @@ impl Simulation {
         }
         let (first, last) = (start / BLOCK, (end - 1) / BLOCK);
         let is_expected = if self.ledger.may_resync_extents {
-            first / EXTENT_BLOCKS >= self.profile.blocks[0] / EXTENT_BLOCKS
+            (first / EXTENT_BLOCKS..=last / EXTENT_BLOCKS).all(|extent| {
+                let span = (extent * EXTENT_BLOCKS * BLOCK, (extent + 1) * EXTENT_BLOCKS * BLOCK);
+                self.ledger.cells[volume][self.profile.cells_in(span)].iter().any(|cell| cell.submitted > 0)
+            })
         } else {
             let blocks = self.ledger.cells[volume][self.profile.cells_in((start, end))].chunks(2);
             blocks.filter(|cells| cells.iter().any(|cell| cell.submitted > 0)).count() as u64 == last + 1 - first
@@ -296,6 +305,8 @@ impl Simulation {
             Some("a change does not end")
         } else if !wanted.eq(counted) {
             Some("the in-sync set is not the copies of the site")
+        } else if self.log.voters() < self.hosts.len() {
+            Some("a member has no vote")
         } else if !self.hosts.iter().all(is_idle) {
             Some("plans do not end")
         } else {

@@ -1,4 +1,4 @@
-//! The committed log, and the checks of its entries: C1 and C8 of `docs/dev/grants.md`, M1 and M2.
+//! The committed log, and the checks of its entries: C1, C8 and C11 of `docs/dev/grants.md`, M1 and M2.
 //!
 //! This log reaches up to the highest entry that any member has committed, which may be more than a given member knows.
 
@@ -16,7 +16,7 @@ use super::disks::base_generation;
 use super::operator::Desired;
 use super::profile::{Origin, Profile};
 use super::simulation::{HostId, NAMES, RESOURCE, Simulation, host_of};
-use crate::cluster::raft::{LogEntry, Payload, Raft, Store};
+use crate::cluster::raft::{self, LogEntry, Payload, Raft, Store};
 
 #[derive(Default)]
 pub(super) struct Log {
@@ -93,6 +93,10 @@ impl Log {
         self.entries.len()
     }
 
+    pub(super) fn voters(&self) -> usize {
+        raft::voters(&self.entries).len()
+    }
+
     pub(super) fn state(&self) -> &Arc<ClusterState> {
         &self.states.last().expect("the log has an initial state").0
     }
@@ -121,6 +125,10 @@ fn record_in(state: &ClusterState) -> &Record {
 impl Simulation {
     /// Extends the log with a member's newly committed entries, and checks them.
     pub(super) fn on_committed(&mut self, raft: &Raft) {
+        let shared = raft.committed.min(self.log.len()).checked_sub(1);
+        if shared.is_some_and(|last| !Rc::ptr_eq(&raft.store.log[last], &self.log.entries[last])) {
+            self.fail("C11", "two members have committed different entries");
+        }
         while self.log.len() < raft.committed {
             let (slot, before) = (&raft.store.log[self.log.len()], Arc::clone(self.log.state()));
             let (true, Payload::Command(entry)) = (self.log.apply(Rc::clone(slot)), &slot.payload) else { continue };

@@ -9,21 +9,27 @@
 //! simulation            event queue and hosts
 //! log                   the committed log, and the checks of its entries
 //! daemon, replica       the two state machines of a host, and their I/O
+//! fencing, two_node     fence devices; two voters and their quorum disk
 //! disks, network        backing devices and replication connections
 //! clients, ledger       applications, and what was promised to them
+//! device                the block device of a Primary
 //! invariants            R1 to R5 of `docs/dev/multi-copy.md`
 //! faults, operator      injected faults and admin commands
 //! changes               adding, removing and replacing copies
+//! alone                 promotion without the cluster
 //! ```
 //!
 //! `SHIMAI_COPIES_SEEDS=n` runs `n` seeds from `SHIMAI_SIM_BASE`. `SHIMAI_COPIES_SEED=n` runs one and prints its
 //! timeline.
 
+mod alone;
 mod changes;
 mod clients;
 mod daemon;
+mod device;
 mod disks;
 mod faults;
+mod fencing;
 mod invariants;
 mod ledger;
 mod log;
@@ -36,3 +42,4 @@ mod replica;
 pub(crate) mod runner;
 mod scripts;
 mod simulation;
+mod two_node;

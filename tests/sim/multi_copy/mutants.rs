@@ -11,7 +11,7 @@ use super::profile::Fault::{
     Move, PowerLoss, Reset, Standby, TotalPowerLoss,
 };
 use super::profile::{Features, Metadata, Profile};
-use super::scripts::{DISKLESS, Line, scripted};
+use super::scripts::{DISKLESS, Line, scripted, smaller_and_then_larger_disk_forced};
 use crate::mutants::MutantCase;
 use crate::rng::Rng;
 
@@ -43,6 +43,7 @@ pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::GenerationBeforeBits, 300, power_loss_during_a_full_resync),
     (Mutant::DropBelowMinimum, 1000, Profile::synchronous),
     (Mutant::RemoveBeforeReplacement, 200, |seed| Profile::changing(seed).only_changes()),
+    (Mutant::RegainedSpaceNotMarked, 100, smaller_and_then_larger_disk_forced),
 ];
 
 fn power_losses(seed: u64) -> Profile {

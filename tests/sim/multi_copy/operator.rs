@@ -1,5 +1,6 @@
 //! The simulated operator. It attaches disks again and repeats its own changes until they apply. It forces a promotion
-//! only if no member of the in-sync set has any data: a cluster that needs more help has failed the test.
+//! only if no member of the in-sync set has any data, or after `promote --alone`: a cluster that needs more help has
+//! failed the test.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ pub(super) struct Desired {
     pub(super) standby: Option<HostId>,
     /// True if the members without a copy are nodes that can get one, and not arbiters.
     pub(super) has_spare: bool,
+    fences: bool,
 }
 
 thread_local! {
@@ -55,7 +57,8 @@ impl Desired {
 
     fn parse(self, state: &ClusterState, nodes: usize) -> Configuration {
         let mut text = format!(
-            "property set stonith-enabled=false\nresource create {RESOURCE} volume promotable clone-max={}\n",
+            "property set stonith-enabled={}\nresource create {RESOURCE} volume promotable clone-max={}\n",
+            self.fences,
             self.allowed.count_ones().max(2)
         );
         for (host, name) in NAMES.iter().enumerate().take(nodes) {
@@ -100,6 +103,7 @@ impl Operator {
             promoted: diskless.map(|(node, _)| host_of(node)),
             standby: None,
             has_spare: profile.origin == Origin::Pair || profile.faults.iter().any(adds),
+            fences: profile.fences,
         };
         Self { desired, change: None, has_added_copy: false, grows: false, next_force: 0, runs: 0 }
     }
@@ -118,6 +122,7 @@ impl Simulation {
             if is_up && (self.rng.chance(700) || self.profile.is_fault_free()) {
                 self.attach_disks(host);
                 self.adjust_peers(host);
+                self.resolve_divergence(host);
             }
         }
         self.check_verify_findings();
@@ -126,7 +131,7 @@ impl Simulation {
         // The record goes on naming a holder whose daemon has ended, until another node is granted the resource.
         let is_running = |holder: &Grantee| self.log.state().start_of(&holder.node) == Some(holder.incarnation);
         let is_held = self.log.record().holder.as_ref().is_some_and(is_running);
-        if !self.log.members.iter().any(has_data) && !is_held && self.now >= self.operator.next_force {
+        if !self.log.members.iter().any(has_data) && !is_held {
             self.force_any_copy();
         }
     }
@@ -135,7 +140,12 @@ impl Simulation {
         let Some(copies) = self.log.copies() else { return };
         let hosts: Vec<HostId> = copies.set.copies().map(|(node, _)| host_of(node)).collect();
         let host = *self.rng.pick(&hosts);
-        if self.running(host).is_some_and(|replica| replica.view.is_some()) {
+        self.force_unless_recent(host);
+    }
+
+    /// Forces a promotion, unless the last one may still be in progress.
+    pub(super) fn force_unless_recent(&mut self, host: HostId) {
+        if self.now >= self.operator.next_force && self.running(host).is_some_and(|replica| replica.view.is_some()) {
             self.operator.next_force = self.now + SECOND;
             self.force(host);
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use shimai::cluster::grants::FailoverMethod;
 use shimai::metadata::layout::Format;
 use shimai::model::copies::{CopyHost, CopySet};
 use shimai::model::ids::{NodeId, VolumeNumber};
@@ -13,6 +14,9 @@ use crate::rng::Rng;
 
 /// The blocks of one activity log extent.
 pub(super) const EXTENT_BLOCKS: u64 = 1024;
+/// The slots of the smallest activity log, and the extents that clients use on a volume that outgrows it.
+const LOG_SLOTS: u16 = 67;
+const LARGE_EXTENTS: u64 = 80;
 /// The bytes by which a backing device grows.
 pub(super) const GROWTH_BYTES: u64 = 128 << 10;
 
@@ -45,6 +49,8 @@ pub(crate) enum Fault {
     DiskError,
     DiskDeath,
     DiskStall,
+    /// One sector cannot be read.
+    BadSector,
     Detach,
     /// A host restarts with new disks.
     BlankDisk,
@@ -57,6 +63,8 @@ pub(crate) enum Fault {
     Standby,
     /// `primary --force` on a copy outside the in-sync set.
     Force,
+    /// A host loses quorum, and serves its copy after `promote --alone`.
+    PromoteAlone,
     Verify,
     PauseSync,
     AddCopy,
@@ -101,6 +109,8 @@ const COMMON_FAULTS: &[Fault] = &[
     Fault::DiskError,
     Fault::DiskDeath,
     Fault::DiskStall,
+    Fault::BadSector,
+    Fault::BadSector,
     Fault::Detach,
     Fault::BlankDisk,
     Fault::OldImage,
@@ -110,9 +120,11 @@ const COMMON_FAULTS: &[Fault] = &[
     Fault::Move,
     Fault::Standby,
     Fault::Force,
+    Fault::PromoteAlone,
     Fault::PauseSync,
 ];
 
+const NODE_LOSSES: &[Fault] = &[Fault::Isolate, Fault::Exclude, Fault::PowerLoss, Fault::Pause];
 const CHANGES: &[Fault] = &[Fault::AddCopy, Fault::RemoveCopy, Fault::ReplaceCopy, Fault::Grow];
 const SITE_FAULTS: &[Fault] = &[Fault::CutSites, Fault::ChangeSite, Fault::ChangeSite, Fault::Force];
 
@@ -154,6 +166,10 @@ pub(crate) struct Profile {
     pub(crate) set: CopySet,
     /// True if each site's minimum is a majority of its copies, and false if it is 1.
     pub(crate) has_majority: bool,
+    /// True if the leader fences lost nodes.
+    pub(crate) fences: bool,
+    /// How one of two members continues without the other. `None` if it needs a majority.
+    pub(crate) failover: Option<FailoverMethod>,
     pub(crate) origin: Origin,
     pub(crate) volumes: usize,
     /// The size of each volume before it grows.
@@ -202,40 +218,76 @@ impl Profile {
     /// Draws one of the other profiles, or any combination of their features.
     pub(crate) fn mixed(seed: u64) -> Self {
         let mut rng = Rng::new(seed).fork(3);
-        match rng.below(10) {
+        match rng.below(11) {
             0..4 => Self::synchronous(seed),
             4 | 5 => Self::changing(seed),
             6 => Self::two_sites(seed),
             7 => Self::diskless(seed),
-            _ => Self::draw(seed, Features { changes: rng.coin(), sites: rng.coin(), diskless: rng.coin() }),
+            8 => Self::two_voters(seed),
+            _ => Self::draw(seed, Features { changes: rng.coin(), sites: rng.coin(), diskless: rng.coin() }).varied(),
         }
     }
 
     /// Two to five synchronous copies.
     pub(crate) fn synchronous(seed: u64) -> Self {
         let profile = Self::draw(seed, Features::default());
-        match Rng::new(seed).fork(2).below(200) {
-            0 => profile.large(),
-            1..16 => profile.verifying(),
-            _ => profile,
-        }
+        if Rng::new(seed).fork(2).chance(75) { profile.verifying() } else { profile.varied() }
     }
 
     /// Copies are added, removed and replaced, and volumes grow.
     pub(crate) fn changing(seed: u64) -> Self {
         let profile = Self::draw(seed, Features { changes: true, ..Features::default() });
-        if Rng::new(seed).fork(2).chance(100) { profile.only_changes() } else { profile }
+        if Rng::new(seed).fork(2).chance(100) { profile.only_changes() } else { profile.varied() }
     }
 
     /// One or two asynchronous copies in a second site.
     pub(crate) fn two_sites(seed: u64) -> Self {
         let profile = Self::draw(seed, Features { sites: true, ..Features::default() });
-        if Rng::new(seed).fork(2).chance(100) { profile.only_site_link_faults() } else { profile }
+        if Rng::new(seed).fork(2).chance(100) { profile.only_site_link_faults() } else { profile.varied() }
     }
 
     /// A host without a disk, which a location rule prefers.
     pub(crate) fn diskless(seed: u64) -> Self {
-        Self::draw(seed, Features { diskless: true, ..Features::default() })
+        Self::draw(seed, Features { diskless: true, ..Features::default() }).varied()
+    }
+
+    /// Two copies in a cluster of two voters, usually with fence devices or a quorum disk.
+    pub(crate) fn two_voters(seed: u64) -> Self {
+        let (mut profile, mut rng) = (Self::draw(seed, Features::default()).varied(), Rng::new(seed).fork(2));
+        profile.set.hosts.retain(|_, host| host.node_id < 2);
+        set_minimums(&mut profile.set, profile.has_majority, |_| true);
+        profile.faults.push(*rng.pick(NODE_LOSSES));
+        let failover = rng.chance(900).then(|| *rng.pick(&[FailoverMethod::Fencing, FailoverMethod::Register]));
+        Self { hosts: 2, fences: false, failover, duration: 4 * SECOND, ..profile }
+    }
+
+    /// Gives some runs fence devices, and some a volume of several or many extents.
+    fn varied(mut self) -> Self {
+        let mut rng = Rng::new(self.seed).fork(4);
+        if rng.chance(100) {
+            (self.fences, self.duration) = (true, 3 * SECOND);
+            self.faults.push(*rng.pick(NODE_LOSSES));
+        }
+        match rng.below(100) {
+            0..6 => self.large(),
+            6..30 => self.with_extents(3),
+            _ => self,
+        }
+    }
+
+    /// Lets clients write to the start of so many extents, and across the first borders between them. Extent 0 stays unused.
+    fn with_extents(mut self, extents: u64) -> Self {
+        let end = extents * EXTENT_BLOCKS + 32;
+        let around =
+            |extent: u64| extent * EXTENT_BLOCKS - u64::from((2..=4).contains(&extent))..=extent * EXTENT_BLOCKS;
+        let added = self.blocks.iter().filter_map(|block| Some(end + block.checked_sub(self.data_bytes / 4096)?));
+        self.blocks = (1..=extents).flat_map(around).chain(added).collect();
+        Self { data_bytes: end * 4096, ..self }
+    }
+
+    /// True if clients use more extents than the activity log has slots.
+    pub(super) fn is_large(&self) -> bool {
+        self.data_bytes > LARGE_EXTENTS * EXTENT_BLOCKS * 4096
     }
 
     /// Injects more faults than usual, and only these.
@@ -259,23 +311,18 @@ impl Profile {
 
     /// Gives the volume more extents than the activity log has slots, and lets clients write to all of them.
     pub(crate) fn large(mut self) -> Self {
-        let extents = 90;
-        let needs_full_resync = [Fault::BlankDisk, Fault::OldImage, Fault::Invalidate, Fault::Force];
-        self.faults.retain(|fault| !needs_full_resync.contains(fault));
-        self.faults.push(Fault::PowerLoss);
-        self.volume.al_extents = 67;
+        let mut rng = Rng::new(self.seed).fork(5);
+        self.faults.extend([Fault::PowerLoss, Fault::BreakLink]);
         self.volume.discard_granularity = 0;
         self.volume.resync = ResyncSettings { rate_kib: 1 << 20, plan_ahead: 0, min_rate_kib: 0, ..self.volume.resync };
         Self {
-            data_bytes: extents * EXTENT_BLOCKS * 4096,
-            blocks: (1..extents).map(|extent| extent * EXTENT_BLOCKS).collect(),
-            window: 4 << 20,
+            window: 32 << 20,
             splits: 0,
-            burst_max: 100,
+            burst_max: *rng.pick(&[9, 9, 30, 100]),
             gap: SECOND,
             timed_faults: 2,
             triggered_faults: 1,
-            ..self.seeded()
+            ..self.seeded().with_extents(LARGE_EXTENTS)
         }
     }
 
@@ -334,6 +381,8 @@ impl Profile {
             hosts,
             set,
             has_majority,
+            fences: false,
+            failover: None,
             origin,
             volumes: if origin == Origin::Blank && rng.coin() { 2 } else { 1 },
             data_bytes,
@@ -410,7 +459,7 @@ fn draw_volume(has_external_metadata: bool, rng: &mut Rng) -> VolumeSettings {
     if has_external_metadata {
         volume.placement = shimai::metadata::layout::Placement::FlexibleExternal;
     }
-    volume.al_extents = 67;
+    volume.al_extents = LOG_SLOTS;
     volume.on_io_error = *rng.pick(&[OnIoError::Detach, OnIoError::Detach, OnIoError::PassOn]);
     volume.discard_granularity = *rng.pick(&[0, 0, VolumeSettings::AUTOMATIC_DISCARD]);
     volume.resync = match rng.coin() {

@@ -53,6 +53,8 @@ pub(super) struct Replica {
     /// A number that no other start in this simulation has.
     pub(super) run: u32,
     pub(super) resource: Resource,
+    /// True if the resource runs without the cluster.
+    pub(super) is_alone: bool,
     indices: Indices,
     /// The settings of each peer, by index.
     pub(super) peers: Vec<PeerSettings>,
@@ -78,7 +80,11 @@ impl Replica {
 
     /// True if the resource has started and is not being stopped.
     pub(super) fn is_up(&self) -> bool {
-        !self.is_starting() && !self.commands.values().any(|next| matches!(next, AfterReply::End(_)))
+        !self.is_starting() && !self.is_stopping()
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.commands.values().any(|next| matches!(next, AfterReply::End(_)))
     }
 
     pub(super) fn disk(&self, volume: usize) -> DiskState {
@@ -154,6 +160,7 @@ impl Simulation {
             || !replica.resource.is_multi_copy()
             || actions.iter().any(|action| matches!(action, Action::Answer { .. } | Action::Log { .. }));
         self.hash = mix(self.hash ^ (actions.len() as u64) << 8 ^ host as u64);
+        self.update_device(host);
         if let Some(report) = &report {
             self.note(|| format!("{}: {}", NAMES[host], describe_report(report)));
             self.on_report(host, report);
@@ -229,6 +236,8 @@ impl Simulation {
             Action::Throttle { socket, stop } => self.throttle(socket, stop),
             Action::Close { socket, how } => self.close(socket, how),
             Action::Reply { id, result } => self.on_reply(host, id, result),
+            // `Down` demotes a Primary with a command of its own.
+            Action::Answer { id: CommandId::OF_THE_MACHINE, .. } => {}
             Action::Answer { id, result } => self.on_command_reply(host, id, result.map_err(|it| it.to_string())),
             Action::RunHandler { id, handler, .. } => {
                 self.note(|| format!("{}: runs {}", NAMES[host], handler.name()));
@@ -287,10 +296,7 @@ impl Simulation {
                 replica.starting = Some(ticket);
                 self.continue_start(host);
             }
-            VolumeAction::Down => {
-                replica.starting = None;
-                self.command(host, Command::Down, AfterReply::End(ticket));
-            }
+            VolumeAction::Down => self.stop_replica(host, ticket),
             VolumeAction::Tell(event) => self.handle(host, event),
             VolumeAction::Command(command) => self.command(host, command, AfterReply::Complete(ticket)),
         }
@@ -340,10 +346,16 @@ impl Simulation {
         }
     }
 
-    fn start_replica(&mut self, host: HostId, ticket: Option<Ticket>) {
+    pub(super) fn stop_replica(&mut self, host: HostId, ticket: Option<Ticket>) {
+        self.hosts[host].replica.iter_mut().for_each(|replica| replica.starting = None);
+        self.command(host, Command::Down, AfterReply::End(ticket));
+    }
+
+    pub(super) fn start_replica(&mut self, host: HostId, ticket: Option<Ticket>) {
         self.update_definition(host);
         let state = self.hosts[host].daemon.as_ref().map(|daemon| &daemon.state);
-        let is_multi_copy = state.is_some_and(|state| state.grants.copies(RESOURCE).is_some());
+        let is_alone = self.hosts[host].alone.is_active;
+        let is_multi_copy = is_alone || state.is_some_and(|state| state.grants.copies(RESOURCE).is_some());
         let settings = self.settings(host);
         let peers = settings.peers.clone();
         let indices = Indices {
@@ -353,10 +365,16 @@ impl Simulation {
         };
         let mut options = MultiCopyOptions::default();
         options.fails_without_quorum = self.profile.fails_without_quorum;
+        options.is_alone = is_alone;
+        let mut resource =
+            if is_multi_copy { Resource::new_multi_copy(settings, options) } else { Resource::new(settings) };
+        let now = self.clock(host);
+        self.hosts[host].device.offer_record(&mut resource, now);
         self.operator.runs += 1;
         self.hosts[host].replica = Some(Box::new(Replica {
             run: self.operator.runs,
-            resource: if is_multi_copy { Resource::new_multi_copy(settings, options) } else { Resource::new(settings) },
+            resource,
+            is_alone,
             indices,
             peers,
             starting: Some(ticket),
@@ -375,7 +393,7 @@ impl Simulation {
     }
 
     /// Continues a start: attaches the disks, and then connects and completes the order.
-    fn continue_start(&mut self, host: HostId) {
+    pub(super) fn continue_start(&mut self, host: HostId) {
         if self.running(host).is_none_or(|replica| !replica.is_starting()) {
             return;
         }

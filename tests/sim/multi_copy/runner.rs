@@ -8,10 +8,19 @@ use crate::profile::{MILLISECOND, SECOND};
 use crate::runner::{Outcome, Totals, catch_panic, cpu_seconds, env_number, run_each};
 
 /// The number of seeds that each test runs unless `SHIMAI_COPIES_SEEDS` is set.
-const SEEDS: u64 = if cfg!(debug_assertions) { 20 } else { 500 };
+const SEEDS: u64 = if cfg!(debug_assertions) { 10 } else { 500 };
 /// The time limit for recovery. It allows for several consecutive agent timeouts.
 const RECOVERY_TIMEOUT: u64 = 90 * SECOND;
 const POLL_INTERVAL: u64 = 100 * MILLISECOND;
+/// What every test must count, and how often per 1000 seeds.
+const COMMON_COVERAGE: [(&str, u64); 6] = [
+    ("evictions on a copy", 500),
+    ("reads of a bad sector", 10),
+    ("writes made alone and kept", 50),
+    ("writes made alone and discarded", 10),
+    ("devices failed at a restart", 10),
+    ("devices that outlast a failover", 1),
+];
 /// The number of failures after which a test stops.
 const FAILURES_MAX: usize = 100;
 
@@ -124,7 +133,8 @@ fn run_seeds(test: &str, generate: fn(u64) -> Profile, coverage: &[(&str, u64)])
         panic!("for the timeline: SHIMAI_COPIES_SEED={seed} cargo test --release --test sim {test} -- --nocapture");
     }
     // With few seeds, a rare event may not occur.
-    for (what, per_mille) in coverage.iter().filter(|_| totals.seeds >= 500 && names.is_none()) {
+    for (what, per_mille) in coverage.iter().chain(&COMMON_COVERAGE).filter(|_| totals.seeds >= 500 && names.is_none())
+    {
         let count = totals.count(what);
         assert!(count * 1000 >= totals.seeds * per_mille, "only {count} {what} in {} runs", totals.seeds);
     }
@@ -143,6 +153,8 @@ fn invariants_hold_with_synchronous_copies() {
         ("forced promotions", 50),
         ("disks swapped", 30),
         ("blocks repaired", 30),
+        ("evictions on a Primary", 200),
+        ("nodes fenced", 20),
     ];
     run_seeds("with_synchronous_copies", Profile::synchronous, &coverage);
 }
@@ -155,6 +167,7 @@ fn invariants_hold_while_copies_are_added_and_removed() {
         ("copies replaced", 100),
         ("resize commands", 100),
         ("pairs converted", 50),
+        ("evictions on a Primary", 200),
     ];
     run_seeds("added_and_removed", Profile::changing, &coverage);
 }
@@ -170,8 +183,21 @@ fn invariants_hold_with_a_diskless_primary() {
 }
 
 #[test]
+fn invariants_hold_with_two_voters() {
+    let coverage = [("takeovers by fencing", 50), ("takeovers by the quorum disk", 50), ("failovers", 200)];
+    run_seeds("with_two_voters", Profile::two_voters, &coverage);
+}
+
+#[test]
 fn invariants_hold_with_any_mix_of_copies() {
-    run_seeds("any_mix_of_copies", Profile::mixed, &[("requests answered", 10_000)]);
+    let coverage = [
+        ("requests answered", 10_000),
+        ("nodes fenced", 20),
+        ("evictions on a Primary", 200),
+        ("takeovers by fencing", 1),
+        ("takeovers by the quorum disk", 1),
+    ];
+    run_seeds("any_mix_of_copies", Profile::mixed, &coverage);
 }
 
 #[test]

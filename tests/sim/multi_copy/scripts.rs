@@ -6,6 +6,7 @@ use super::profile::{EXTENT_BLOCKS, Fault, Features, Origin, Profile, Step};
 use super::runner::run;
 use crate::profile::{MILLISECOND, SECOND};
 use crate::rng::Rng;
+use crate::runner::sample;
 
 /// One line of a script: the time in ms, the fault, its hosts, its duration in ms, and the requests that follow it.
 pub(super) type Line = (u64, Fault, [usize; 2], u64, u64);
@@ -48,6 +49,37 @@ pub(super) fn scripted(seed: u64, features: Features, lines: &[Line]) -> Profile
 
 pub(super) const DISKLESS: Features = Features { changes: false, sites: false, diskless: true };
 
+/// The volume grows, and host 2 is forced with an image from before that, which cuts host 1 back. Host 0 still has data in
+/// the added space, and is forced next. Each time the holder is the whole in-sync set, and has lost its lease.
+pub(super) fn smaller_and_then_larger_disk_forced(seed: u64) -> Profile {
+    let lines = [
+        (0, Fault::BreakLink, [0, 1], 1200, 0),
+        (3000, Fault::Grow, [0, 1], 0, 0),
+        (4000, Fault::Lag, [3, 0], 1, 12),
+        (4500, Fault::BreakLink, [0, 1], 13_000, 0),
+        (4500, Fault::BreakLink, [0, 2], 16_000, 0),
+        (4510, Fault::OldImage, [2, 0], 20, 0),
+        (7000, Fault::Exclude, [0, 1], 4000, 0),
+        (9000, Fault::Force, [2, 0], 0, 0),
+        (14_000, Fault::BreakLink, [2, 1], 6000, 0),
+        (16_000, Fault::Exclude, [2, 1], 4000, 0),
+        (18_000, Fault::Force, [0, 2], 0, 0),
+    ];
+    let mut profile = scripted(seed, Features { changes: true, ..Features::default() }, &lines);
+    let end = profile.data_bytes / 4096;
+    profile.blocks = (end - 4..end + 16).collect();
+    profile
+}
+
+#[test]
+fn copy_that_was_cut_back_gets_the_data_of_a_larger_forced_disk() {
+    for seed in sample(1..11) {
+        let outcome = run(smaller_and_then_larger_disk_forced(seed), false);
+        assert!(outcome.failure.is_none(), "seed {seed}: {:?}", outcome.failure);
+        assert_eq!(outcome.counts.get("forced promotions"), Some(&2), "seed {seed}");
+    }
+}
+
 /// Host 0 becomes Primary while its last `Status` from host 1 shows a generation older than the record allows.
 #[test]
 fn status_from_before_a_failover_causes_no_full_resync() {
@@ -56,7 +88,7 @@ fn status_from_before_a_failover_causes_no_full_resync() {
         (1, Fault::BreakLink, [3, 2], 2000, 2),
         (1300, Fault::Move, [0, 3], 0, 0),
     ];
-    for seed in 1..=10 {
+    for seed in sample(1..11) {
         let failure = run(scripted(seed, DISKLESS, &lines), false).failure;
         assert!(failure.is_none(), "seed {seed}: {failure:?}");
     }

@@ -4,13 +4,16 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt::Display;
 
+use shimai::cluster::fencing::call::FenceCall;
 use shimai::cluster::state::Incarnation;
 use shimai::cluster::status::Timestamp;
 use shimai::model::copies::CopySet;
 use shimai::model::time::Instant;
 
+use super::alone::Alone;
 use super::clients::Clients;
 use super::daemon::{Daemon, DaemonInput};
+use super::device::Device;
 use super::disks::Storage;
 use super::faults::{Faults, Repair};
 use super::invariants::Excuses;
@@ -20,6 +23,7 @@ use super::network::{Network, NetworkEvent};
 use super::operator::Operator;
 use super::profile::{Profile, Step};
 use super::replica::{Replica, ReplicaInput};
+use super::two_node::{QuorumBlock, TwoNodeOperation};
 use crate::clock::Clock;
 use crate::cluster::raft::Store;
 use crate::profile::SECOND;
@@ -59,6 +63,22 @@ pub(super) enum Scheduled {
         number: u64,
     },
     Network(NetworkEvent),
+    /// A call of the fence agent, from incarnation `start` of a host's daemon, reaches the power switch.
+    PowerSwitch {
+        host: HostId,
+        start: u64,
+        call: Box<FenceCall>,
+    },
+    TwoNode {
+        host: HostId,
+        start: u64,
+        operation: TwoNodeOperation,
+    },
+    /// The next step of `promote --alone`.
+    Alone {
+        host: HostId,
+        until: u64,
+    },
     Burst,
     /// A few requests during a step of a session.
     ExtraBurst,
@@ -82,6 +102,11 @@ pub(super) struct Host {
     pub(super) definition: CopySet,
     pub(super) storage: Storage,
     pub(super) excuses: Excuses,
+    /// The time until which a fence device keeps the power off.
+    pub(super) off_until: u64,
+    pub(super) quorum_block: QuorumBlock,
+    pub(super) device: Device,
+    pub(super) alone: Alone,
 }
 
 pub(super) struct Simulation {
@@ -126,6 +151,10 @@ impl Simulation {
             definition: profile.set.clone(),
             storage: Storage::initial(&profile, host),
             excuses: Excuses::default(),
+            off_until: 0,
+            quorum_block: QuorumBlock::default(),
+            device: Device::default(),
+            alone: Alone::default(),
         };
         Self {
             hosts: (0..profile.hosts).map(host).collect(),
@@ -177,6 +206,9 @@ impl Simulation {
             Scheduled::Input { host, input, .. } => self.deliver(host, input),
             Scheduled::DiskEnds { host, device, number } => self.on_disk_end(host, device, number),
             Scheduled::Network(event) => self.on_network_event(event),
+            Scheduled::PowerSwitch { host, start, call } => self.run_fence_agent(host, start, &call),
+            Scheduled::TwoNode { host, start, operation } => self.run_two_node_operation(host, start, operation),
+            Scheduled::Alone { host, until } => self.continue_alone(host, until),
             Scheduled::Burst => self.on_burst(),
             Scheduled::ExtraBurst => self.on_extra_burst(),
             Scheduled::Operator => self.run_operator(),
@@ -251,9 +283,10 @@ impl Simulation {
         self.hosts[host].backlog.is_some()
     }
 
-    /// Starts a host's daemon, unless it runs.
+    /// Starts a host's daemon, unless it runs, has no power, or must stay outside the cluster.
     pub(super) fn start(&mut self, host: HostId) {
-        if self.hosts[host].daemon.is_none() {
+        let state = &self.hosts[host];
+        if state.daemon.is_none() && self.now >= state.off_until && !state.alone.is_active {
             self.hosts[host].starts += 1;
             let incarnation = Incarnation { counter: self.hosts[host].starts, random: self.rng.next() };
             self.note(|| format!("{}: daemon {incarnation} starts", NAMES[host]));
@@ -265,15 +298,20 @@ impl Simulation {
     /// Kills a host's daemon. Disk operations in flight continue unless the power is lost.
     pub(super) fn kill(&mut self, host: HostId, is_power_lost: bool) {
         self.note(|| format!("{}: {}", NAMES[host], if is_power_lost { "loses power" } else { "is killed" }));
-        if let Some(daemon) = self.hosts[host].daemon.take() {
-            self.hosts[host].store = daemon.raft.store;
-        }
+        self.stop_manager(host);
         self.hosts[host].backlog = None;
         self.ledger.may_resync_extents |= self.hosts[host].replica.is_some();
         self.end_replica(host, is_power_lost);
         if is_power_lost {
             self.hosts[host].has_run_agent = false;
+            self.hosts[host].device = Device::default();
             self.lose_power(host);
+        }
+    }
+
+    pub(super) fn stop_manager(&mut self, host: HostId) {
+        if let Some(daemon) = self.hosts[host].daemon.take() {
+            self.hosts[host].store = daemon.raft.store;
         }
     }
 
