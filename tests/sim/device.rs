@@ -231,7 +231,7 @@ pub(crate) fn failing_disks(seed: u64) -> Profile {
 
 #[test]
 fn devices_continue_only_without_newer_data() {
-    let seeds = env_number("SHIMAI_SIM_SEEDS").unwrap_or(if cfg!(debug_assertions) { 3 } else { 300 });
+    let seeds = env_number("SHIMAI_SIM_SEEDS").unwrap_or(if cfg!(debug_assertions) { 1 } else { 300 });
     for generate in [contested, failing_disks] {
         let before = cpu_seconds();
         let totals = run_many(env_number("SHIMAI_SIM_BASE").unwrap_or(1), seeds, generate, 10);

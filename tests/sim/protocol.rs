@@ -513,6 +513,7 @@ fn invariants_hold_for_two_nodes_in_every_order_of_events() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test sim` runs it")]
 fn invariants_hold_if_a_swapped_node_is_invalidated_on_return() {
     explore(Some(Step::Swap { invalidates: true })).assert_properties();
 }

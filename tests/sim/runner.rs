@@ -199,12 +199,9 @@ pub(crate) struct Totals {
 /// True in an unoptimised build, which runs few cases and skips the coverage checks that need many.
 pub(crate) const IS_SAMPLED: bool = cfg!(debug_assertions);
 
-/// The cases to run: all, or in an unoptimised build up to two that lie far apart.
+/// The cases to run: all, or in an unoptimised build only the first.
 pub(crate) fn sample<T>(cases: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
-    let cases: Vec<T> = cases.into_iter().collect();
-    // The step is odd, because many tests choose a variant by the lowest bit of the seed.
-    let step = if IS_SAMPLED { cases.len().div_ceil(2) | 1 } else { 1 };
-    cases.into_iter().step_by(step)
+    cases.into_iter().take(if IS_SAMPLED { 1 } else { usize::MAX })
 }
 
 /// Reads a number from an environment variable.
@@ -343,7 +340,7 @@ fn shrink(mut profile: Profile, mut failure: Failure) -> (Profile, Failure) {
 #[test]
 fn invariants_hold_for_all_seeds() {
     let base = env_number("SHIMAI_SIM_BASE").unwrap_or(1);
-    let default = if cfg!(debug_assertions) { 20 } else { 2000 };
+    let default = if cfg!(debug_assertions) { 10 } else { 2000 };
     let seeds = env_number("SHIMAI_SIM_SEEDS").unwrap_or(default);
     let before = cpu_seconds();
     let totals = run_many(base, seeds, Profile::from_seed, 20 + KNOWN_FAILURES.len());
@@ -364,7 +361,7 @@ fn invariants_hold_for_all_seeds() {
 
 /// Runs the first seeds of a range. The counter `required_counter` must exceed `percent` per hundred runs.
 fn run_seed_range(first: u64, required_counter: &str, percent: u64) {
-    let seeds = if cfg!(debug_assertions) { 6 } else { 400 };
+    let seeds = if cfg!(debug_assertions) { 3 } else { 400 };
     let totals = run_many(first, seeds, Profile::from_seed, 1);
     if let Some((seed, failure)) = totals.failures.first() {
         explain(Profile::from_seed(*seed), false);

@@ -127,7 +127,7 @@ fn expect(sim: &ClusterSimulation, holds: bool, what: &str) {
 
 #[test]
 fn replacing_each_daemon_of_a_healthy_cluster_moves_and_stops_nothing() {
-    for seed in 1..=if cfg!(debug_assertions) { 2 } else { 30 } {
+    for seed in crate::runner::sample(1..=30) {
         let (mut sim, holder) = serving(seed);
         let (entries, tenure) =
             (sim.invariants.committed(), sim.hosts[holder].replica.permit.as_ref().map(|it| it.tenure));

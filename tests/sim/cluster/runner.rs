@@ -5,7 +5,7 @@ use super::simulation::ClusterSimulation;
 use crate::profile::SECOND;
 use crate::runner::{Outcome, catch_panic, cpu_seconds, describe, env_number, run_each};
 
-const SEEDS: u64 = if cfg!(debug_assertions) { 3 } else { 1500 };
+const SEEDS: u64 = if cfg!(debug_assertions) { 1 } else { 1500 };
 
 /// The time limit for recovery. It allows for several consecutive agent timeouts.
 const RECOVERY_TIMEOUT: u64 = 150 * SECOND;

@@ -8,7 +8,7 @@ use crate::profile::{MILLISECOND, SECOND};
 use crate::runner::{Outcome, Totals, catch_panic, cpu_seconds, env_number, run_each};
 
 /// The number of seeds that each test runs unless `SHIMAI_COPIES_SEEDS` is set.
-const SEEDS: u64 = if cfg!(debug_assertions) { 10 } else { 500 };
+const SEEDS: u64 = if cfg!(debug_assertions) { 4 } else { 500 };
 /// The time limit for recovery. It allows for several consecutive agent timeouts.
 const RECOVERY_TIMEOUT: u64 = 90 * SECOND;
 const POLL_INTERVAL: u64 = 100 * MILLISECOND;
@@ -202,7 +202,7 @@ fn invariants_hold_with_any_mix_of_copies() {
 
 #[test]
 fn multi_copy_simulation_is_deterministic() {
-    for seed in 1..=SEEDS / 10 {
+    for seed in 1..=SEEDS.div_ceil(10) {
         let [first, second] = [0, 1].map(|_| run(Profile::mixed(seed), false));
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");
     }

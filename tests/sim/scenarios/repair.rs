@@ -130,6 +130,7 @@ fn snapshot_of_a_repair_under_writes_is_the_disk_at_one_instant() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test sim` runs it")]
 fn writes_complete_while_a_large_repair_saves_its_blocks() {
     for target in 0..2 {
         // More blocks than are copied at once.

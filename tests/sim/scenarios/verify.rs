@@ -76,9 +76,10 @@ fn verify_finds_silent_corruption_and_resync_repairs_it() {
 
 /// Applications write at, ahead of and behind the verify position. None of those writes may count as a difference.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test sim` runs it")]
 fn verify_does_not_mark_writes_in_flight() {
     let protocols = [ReplicationProtocol::A, ReplicationProtocol::B, ReplicationProtocol::C];
-    for seed in sample(310..328) {
+    for seed in 310..328 {
         let mut profile = with_a_digest(seed);
         profile.protocol = protocols[(seed % 3) as usize];
         let mut scenario = Scenario::serving(profile);
@@ -104,8 +105,9 @@ fn verify_does_not_mark_writes_in_flight() {
 
 /// The connection is cut halfway, and the next verify resumes from there.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test sim` runs it")]
 fn interrupted_verify_resumes_where_it_stopped() {
-    for seed in sample(330..334) {
+    for seed in 330..334 {
         let mut scenario = Scenario::serving(with_a_digest(seed));
         let source = (seed % 2) as usize;
         scenario.verify(source);

@@ -6,7 +6,7 @@ use shimai::wire::packet::ReplicationProtocol;
 
 use super::Scenario;
 use crate::profile::{MILLISECOND, Profile, SECOND};
-use crate::runner::{IS_SAMPLED, sample};
+use crate::runner::sample;
 use crate::simulation::Simulation;
 
 const PROTOCOLS: [ReplicationProtocol; 3] = [ReplicationProtocol::A, ReplicationProtocol::B, ReplicationProtocol::C];
@@ -35,9 +35,10 @@ fn an_epoch_of_a_disk_that_is_being_detached_is_flushed_before_it_is_confirmed()
 
 /// A node with a stalled disk must not buffer the whole replication stream in memory.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test sim` runs it")]
 fn secondary_with_a_stalled_disk_throttles_the_link_and_recovers() {
     let mut stopped = 0;
-    for seed in sample(100..110) {
+    for seed in 100..110 {
         let mut scenario = Scenario::serving(Profile::idle(seed, 64, true));
         let now = scenario.sim.now;
         scenario.sim.nodes[1].stalled_until = now + 900 * MILLISECOND;
@@ -54,7 +55,7 @@ fn secondary_with_a_stalled_disk_throttles_the_link_and_recovers() {
         scenario.until_requests_done();
         scenario.end();
     }
-    assert!(IS_SAMPLED || stopped > 0, "no link was fast enough to be stopped");
+    assert!(stopped > 0, "no link was fast enough to be stopped");
 }
 
 /// The peer answers pings, but never completes a read for the diskless Primary.
@@ -83,6 +84,7 @@ fn a_peer_that_does_not_answer_a_read_is_knocked_out() {
 
 /// Both nodes have full send queues, and each must keep reading anyway.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test sim` runs it")]
 fn two_nodes_with_much_to_send_do_not_wait_for_each_other() {
     let mut scenario = Scenario::serving(Profile::plain(370, 200));
     scenario.command(0, Command::Detach { volume: 0, force: false });
