@@ -112,7 +112,8 @@ impl Waiter<'_> {
             };
             let mount_state = volume.mount.as_ref().map(|mount| mount.state);
             if volume.needs_resize {
-                return pending(format!("resizing {name} on {primary}"), [&primary], false);
+                // Each copy of a multi-copy volume first zeroes the added range, which on LVM means reading or writing it.
+                return pending(format!("resizing {name} on {primary}"), [&primary], volume.is_multi_copy);
             }
             if mount_state == Some(MountState::Unformatted) {
                 return pending(format!("creating the file system of {name} on {primary}"), [&primary], true);

@@ -58,7 +58,7 @@ async fn attach_and_format(task: &VolumeTask, fs: &str) -> Result<(), String> {
     task.manager()?.update_catalog(begin).await.map_err(|error| error.to_string())?;
     crash_point("format:begun");
     match fs {
-        // A discard would give the preallocated space back to the pool.
+        // A discard frees nothing on a new disk, and a thin volume would be read in full.
         "ext4" => run("mkfs.ext4", &["-q", "-F", "-e", "remount-ro", "-E", "nodiscard"], &link).await?,
         "xfs" => run("mkfs.xfs", &["-q", "-f", "-K"], &link).await?,
         _ => return Err(format!("the file system {fs} is not supported")),
