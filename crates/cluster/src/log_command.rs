@@ -45,11 +45,16 @@ pub enum UndecodableEntry {
     Level(u32),
 }
 
-/// Whether a node attribute carries a command or a storage report. Operators and agents cannot set it, and neither the scheduler
-/// nor alerts react to it.
+/// Whether a node attribute carries a command. Operators and agents cannot set it.
+#[must_use]
+pub fn is_command_attribute(name: &str) -> bool {
+    [CATALOG_ATTRIBUTE, COPIES_ATTRIBUTE].contains(&name)
+}
+
+/// Whether a node attribute carries a command or a storage report. Neither the scheduler nor alerts react to it.
 #[must_use]
 pub fn is_reserved_attribute(name: &str) -> bool {
-    [CATALOG_ATTRIBUTE, COPIES_ATTRIBUTE].contains(&name) || storage::resource_of(name).is_some()
+    is_command_attribute(name) || storage::resource_of(name).is_some()
 }
 
 /// Checks an entry before the leader appends it to the log, where it would stop every member.

@@ -136,9 +136,7 @@ impl Manager {
     }
 
     async fn write_attribute(&self, subject: AttributeScope, name: String, value: Option<String>) -> ToolReply {
-        // The daemon publishes its storage reports through this function.
-        let is_storage_report = shimai_cluster::storage::resource_of(&name).is_some();
-        if shimai_cluster::log_command::is_reserved_attribute(&name) && !is_storage_report {
+        if shimai_cluster::log_command::is_command_attribute(&name) {
             return ToolReply::Refused(format!("the attribute {name} is reserved"));
         }
         if let ToolReply::Values(values) = self.read_attribute(&subject, &name)
