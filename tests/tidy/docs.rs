@@ -1,5 +1,6 @@
 //! Checks of the Markdown pages: links, and the command blocks that other suites execute.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use crate::repository::{root, sources};
@@ -10,6 +11,19 @@ fn the_readme_names_every_page() {
     let pages: Vec<String> = sources("docs", "md").into_iter().map(|(path, _)| path).collect();
     assert_eq!(unlinked(&pages, &readme), Vec::<&String>::new());
     assert_eq!(unlinked(&["docs/new.md".into()], &readme), ["docs/new.md"]);
+}
+
+#[test]
+fn each_place_that_deletes_data_names_a_test_that_exists() {
+    let page = fs::read_to_string(root().join("docs/dev/volumes.md")).expect("the page exists");
+    let section = page.split("\n## ").find(|it| it.starts_with("Where data is deleted")).expect("the section exists");
+    let files: Vec<_> = ["src", "crates", "tests"].into_iter().flat_map(|directory| sources(directory, "rs")).collect();
+    let signatures = files.iter().flat_map(|(_, text)| text.split("fn "));
+    let functions: BTreeSet<&str> = signatures.filter_map(|rest| rest.split('(').next()).collect();
+    for row in section.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| Place")) {
+        let mut tests = row.rsplit('|').nth(1).unwrap_or_default().split(',');
+        assert!(tests.all(|name| functions.contains(name.trim().trim_matches('`'))), "a test is missing: {row}");
+    }
 }
 
 /// Returns the pages that `readme` does not link to.
