@@ -264,6 +264,7 @@ fn diskless_host_runs_a_service_and_is_removed_while_it_serves() {
     let writer = lab.writer();
     lab.move_to(2);
     lab.wait_for_output(0, "status app", "Started charlie");
+    lab.wait_for_copies("alpha bravo");
     lab.kill(0);
     writer.wait_for(200, WAIT_TIMEOUT);
     lab.start(0, None);
