@@ -1,7 +1,7 @@
 //! The test tiers `quick`, `test` and `full system`.
 //!
 //! There are two builds. Lints, unit tests and `quick` use the development profile, as a plain `cargo test` does. All other
-//! steps use the release build, which is also the one that runs the demo.
+//! steps use the release build.
 
 use std::process::Command;
 
@@ -207,7 +207,7 @@ mod tests {
 
     /// A dev-dependency that turns on a feature of a shared dependency makes `cargo test` compile the library again.
     #[test]
-    fn the_demo_and_the_tests_build_dependencies_with_the_same_features() {
+    fn the_programs_and_the_tests_build_dependencies_with_the_same_features() {
         let resolved = |edges: &str| -> BTreeSet<String> {
             let tree = output(&mut cargo_with(&[
                 "tree",
