@@ -16,6 +16,7 @@ use crate::wait::{SHORT, until};
 const VOLUMES: [&str; 2] = ["pair", "triple"];
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test compat` runs it")]
 fn created_volumes_and_their_commands_work_throughout_a_rolling_upgrade() {
     let mut site = Site::empty();
     site.programs = release_programs("0.2.0", COPY_NODES);

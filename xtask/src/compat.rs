@@ -149,7 +149,7 @@ fn build_release(release: &Release, directory: &Path) -> Result<()> {
 fn upgrade_from(release: &Release, programs: &Path) -> Result<()> {
     let Release { version, upgrade_test, .. } = *release;
     let mut test = cargo();
-    test.args(["test", "--locked", "--test", "compat", "--", "--exact", upgrade_test, "--nocapture"]);
+    test.args(["test", "--locked", "--release", "--test", "compat", "--", "--exact", upgrade_test, "--nocapture"]);
     let output = test.env(PROGRAMS_VARIABLE, programs).stderr(Stdio::inherit()).output().context("cannot run cargo")?;
     let text = String::from_utf8_lossy(&output.stdout);
     print!("{text}");
