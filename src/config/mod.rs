@@ -15,6 +15,7 @@ mod copies;
 mod dump;
 mod dump_xml;
 mod error;
+mod explicit;
 mod files;
 mod legacy;
 mod lexer;

@@ -345,6 +345,9 @@ pub(super) async fn run_plan(
     }
     if let Some((running, _)) = running {
         running.set_overrides(Vec::new());
+        if !running.is_finished() {
+            super::automatic_options::apply(node, config, running)?;
+        }
     }
     Ok(())
 }

@@ -20,6 +20,7 @@ mod accept_loop;
 mod adjust;
 mod arguments;
 mod attach;
+mod automatic_options;
 mod certificate_expiry;
 mod certificates;
 mod checkpoints;

@@ -420,6 +420,7 @@ impl Node {
         spawn(super::local_devices::grow_on_resize(run_dir, Arc::downgrade(&running), sizes));
         self.running().insert(name, Arc::clone(&running));
         self.snapshots.resource_started.notify_one();
+        super::automatic_options::apply(self, config, &running)?;
         Ok(running)
     }
 

@@ -65,7 +65,7 @@ async fn change_one(node: &Node, name: &str, request: &Request, out: &ReplySink)
     }
     adjust::apply_options(&running, &wanted, &target, &attached).await?;
     running.set_overrides(overrides);
-    Ok(())
+    super::automatic_options::apply(node, &config, &running)
 }
 
 /// Merges the request's options into the earlier overrides, and returns the overrides that now apply.

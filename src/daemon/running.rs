@@ -25,7 +25,7 @@ use crate::model::ids::{CheckpointId, CommandId};
 use crate::replica::digests::Digests;
 use crate::replica::event::{Command, Event};
 use crate::replica::refusal::{Code, Refusal};
-use crate::replica::{DifferenceRequest, Differences};
+use crate::replica::{AutomaticOptions, DifferenceRequest, Differences};
 
 use super::error::RequestError;
 use super::{attach, node_ids};
@@ -244,6 +244,11 @@ impl RunningResource {
         // A resource that has ended has no status to correct.
         let _ = self.handle.set_disk_reason(volume, grown.sentence.clone());
         grown
+    }
+
+    /// Sets the options that the replica may choose by itself.
+    pub(super) fn set_automatic_options(&self, automatic: AutomaticOptions) -> Result<(), RequestError> {
+        self.handle.set_automatic_options(automatic).map_err(|error| self.unreachable(error))
     }
 
     /// Serves or closes a ublk device.

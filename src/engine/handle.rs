@@ -116,6 +116,8 @@ pub(super) enum Control {
     Command { id: CommandId, command: Command, callback: ReplyCallback },
     /// The digests that go with the `Adjust` command of this id, which follows.
     Digests { id: CommandId, digests: Vec<Digests> },
+    /// The options that the replica may choose by itself.
+    Automatic(crate::replica::AutomaticOptions),
     /// A better explanation of why the volume has no disk.
     DiskReason { volume: usize, message: String },
     /// A question or a client from the port that all resources share.
@@ -309,6 +311,11 @@ impl ResourceHandle {
     /// Replaces the reason that the status gives for a volume without a disk.
     pub(crate) fn set_disk_reason(&self, volume: usize, message: String) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::DiskReason { volume, message })
+    }
+
+    /// Sets the options that the replica may choose by itself.
+    pub(crate) fn set_automatic_options(&self, automatic: crate::replica::AutomaticOptions) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Automatic(automatic))
     }
 
     /// Serves or closes a ublk device.

@@ -597,6 +597,7 @@ impl ResourceLoop {
         match message {
             Control::Command { id, command, callback } => self.on_command(id, command, callback),
             Control::Digests { id, digests } => self.resource.stage_digests(id, digests),
+            Control::Automatic(automatic) => self.resource.set_automatic_options(automatic),
             Control::DiskReason { volume, message: text } => self.reasons.set(volume, Some(text)),
             Control::SharedPort(message) => self.on_shared_port(message),
             Control::Ublk(message) => {

@@ -42,6 +42,7 @@ pub mod event;
 pub mod settings;
 
 mod admin;
+mod automatic;
 mod connection;
 mod disk;
 mod dispatch;
@@ -70,6 +71,8 @@ pub use crate::model::mutants::mutant;
 pub(crate) use admin::status::VolumeCondition;
 pub use admin::tenure_facts::{TenureFacts, VolumeTenure};
 pub use admin::{handler, inspect, refusal, why};
+#[doc(hidden)]
+pub use automatic::AutomaticOptions;
 pub(crate) use connection::digests;
 pub use disk::checkpoints;
 pub(crate) use disk::store;

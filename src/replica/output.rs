@@ -4,6 +4,7 @@ use bytes::BytesMut;
 
 use super::action::{Action, LogLevel};
 use super::admin::refusal::Refusal;
+use super::automatic::AutomaticOptions;
 use crate::model::ids::CommandId;
 use crate::model::time::Instant;
 
@@ -21,12 +22,15 @@ pub(super) struct Output {
     pub(super) header_buffer: BytesMut,
     /// True if the state changed in a way that needs another pass of `settle`.
     pub(super) needs_another_pass: bool,
+    /// Kept here, like the time, because every sub-machine reads it.
+    pub(super) automatic: AutomaticOptions,
 }
 
 impl Output {
     pub(super) fn new() -> Self {
         let header_buffer = BytesMut::with_capacity(HEADER_BUFFER_BYTES);
-        Self { now: Instant::default(), actions: Vec::new(), header_buffer, needs_another_pass: false }
+        let automatic = AutomaticOptions::default();
+        Self { now: Instant::default(), actions: Vec::new(), header_buffer, needs_another_pass: false, automatic }
     }
 
     pub(super) fn log(&mut self, level: LogLevel, sentence: impl Into<String>) {

@@ -16,7 +16,7 @@ use crate::daemon::member::{self, cluster_error};
 use crate::daemon::node::Node;
 use crate::daemon::pools::PoolStorage;
 use crate::daemon::server::ReplySink;
-use crate::daemon::{adjust, settings};
+use crate::daemon::{adjust, automatic_options, settings};
 use crate::engine::LinkTls;
 use crate::engine::offline::{MetadataLocation, check_resize};
 use crate::manager::joining::read_member_tls;
@@ -123,6 +123,7 @@ async fn adjust_running(node: &Node, name: &str, out: &ReplySink) -> Result<(), 
     // Options that an operator has set on this node with `net-options` and the like stay in effect.
     let config = config.with(name, &running.overrides()).unwrap_or(config);
     let (now, mut wanted) = (running.resource(), node.resolve(&config, name)?);
+    automatic_options::apply(node, &config, &running)?;
     // An adopted volume may have been started with a device name, which the catalog does not keep.
     for (wanted, now) in wanted.volumes.iter_mut().zip(&now.volumes) {
         wanted.device_name.clone_from(&now.device_name);

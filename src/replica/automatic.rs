@@ -1,0 +1,35 @@
+//! The options that the operator has left unset, and whose behaviour the replica therefore chooses by itself.
+//!
+//! The settings still hold DRBD's default for each of them. That is what applies by default, and what peers are sent.
+
+use super::Resource;
+
+/// Which options are automatic, for all volumes and peers of a resource. By default, none is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AutomaticOptions {
+    /// `disk-timeout`: a hung or slow local disk is detached while other copies can serve.
+    pub disk_timeout: bool,
+    /// `timeout` and `ko-count`.
+    pub request_timeout: bool,
+    /// `ping-int` and `ping-timeout`.
+    pub ping: bool,
+    /// `resync-rate` and the `c-*` options.
+    pub resync_rate: bool,
+    /// `al-extents`.
+    pub al_extents: bool,
+}
+
+impl AutomaticOptions {
+    /// The value for a created volume without options.
+    pub const ALL: Self =
+        Self { disk_timeout: true, request_timeout: true, ping: true, resync_rate: true, al_extents: true };
+}
+
+impl Resource {
+    /// Sets the automatic options. They apply from the next event.
+    #[doc(hidden)]
+    pub fn set_automatic_options(&mut self, automatic: AutomaticOptions) {
+        self.out.automatic = automatic;
+    }
+}
