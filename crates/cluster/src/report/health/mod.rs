@@ -38,6 +38,14 @@ pub struct HealthWarning {
     pub command: String,
 }
 
+impl HealthWarning {
+    /// Builds a warning from its four texts.
+    #[must_use]
+    pub fn new(subject: &str, fact: impl Into<String>, rule: &str, command: impl Into<String>) -> Self {
+        warning(subject, fact, rule, command)
+    }
+}
+
 fn warning(subject: &str, fact: impl Into<String>, rule: &str, command: impl Into<String>) -> HealthWarning {
     HealthWarning { subject: subject.into(), fact: fact.into(), rule: rule.into(), command: command.into() }
 }
