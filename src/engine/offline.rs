@@ -33,7 +33,7 @@ use crate::model::units::BLOCK_BYTES;
 
 pub use self::check_resize::check_resize;
 pub use self::device::Obstacle;
-pub(crate) use self::initial::{create_initial_md, read_stopped_disk};
+pub(crate) use self::initial::{INITIAL_STRIPING, create_initial_md, read_stopped_disk};
 pub(crate) use self::old_end::find_old_end;
 
 // The names that release 0.1.0 used.

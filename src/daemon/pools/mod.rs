@@ -26,6 +26,8 @@ use self::directory::DirectoryPool;
 use self::lvm::LvmPool;
 use crate::cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, PoolUsage, Snapshot};
 use crate::control::split_brain::size;
+use crate::engine::offline::INITIAL_STRIPING;
+use crate::metadata::layout::Striping;
 
 pub(super) use self::commands::{SetupRequest, TOPIC as SETUP_TOPIC, perform};
 pub(super) use self::risks::{hazards, warning_line};
@@ -205,8 +207,17 @@ impl PoolStorage {
 
 /// The size of a disk for `size` bytes of data: that and internal v09 metadata for four peers, rounded up to 1 MiB.
 pub(super) fn disk_bytes(size: u64) -> u64 {
-    // Four bitmaps take 1/8192 of the whole disk, themselves included. The activity log and the superblock take 36 KiB.
-    (size + size.div_ceil(8191) + (64 << 10)).next_multiple_of(MIB)
+    with_metadata(size, INITIAL_STRIPING)
+}
+
+/// Like [`disk_bytes`], for an adopted disk with the activity log of `create-md`.
+pub(super) fn adopted_disk_bytes(size: u64) -> u64 {
+    with_metadata(size, Striping::default())
+}
+
+fn with_metadata(size: u64, log: Striping) -> u64 {
+    // Four bitmaps take 1/8192 of the whole disk, themselves included. 32 KiB are for the superblock and for rounding.
+    (size + size.div_ceil(8191) + u64::from(log.ring_blocks()) * 4096 + (32 << 10)).next_multiple_of(MIB)
 }
 
 /// The size to which a disk of `current` bytes is extended so that it has `wanted` bytes. `None` if it has them.

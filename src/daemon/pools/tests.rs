@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::directory::reserve;
 use super::*;
 use crate::engine::pool_file::MARKER;
-use crate::metadata::layout::{Format, Layout, Placement, Striping};
+use crate::metadata::layout::{Format, Layout, Placement};
 
 /// A pool `files` in a temporary directory, beside the state directory.
 struct Fixture {
@@ -214,7 +214,7 @@ fn extension_keeps_the_data_and_a_refused_one_keeps_the_length() {
 
 #[test]
 fn disk_has_room_for_its_metadata_and_any_growth_lets_the_metadata_move() {
-    let layout = |bytes, peers| Layout::compute(Format::V09, Placement::Internal, bytes, peers, Striping::default());
+    let layout = |bytes, peers| Layout::compute(Format::V09, Placement::Internal, bytes, peers, INITIAL_STRIPING);
     let mut random = fastrand::Rng::with_seed(43);
     for _ in 0..10_000 {
         let limit = 1_u64 << random.u32(21..48);

@@ -13,7 +13,7 @@ use crate::control::Verb;
 use crate::control::status::PeerStatus;
 use crate::daemon::crash_point::crash_point;
 use crate::daemon::node::{Node, ShutdownPhase};
-use crate::daemon::pools::{Contents, PoolStorage, disk_bytes};
+use crate::daemon::pools::{Contents, PoolStorage, adopted_disk_bytes, disk_bytes};
 use crate::daemon::running::RunningResource;
 use crate::daemon::server::ReplySink;
 use crate::daemon::{local_devices, settings, snapshots};
@@ -159,7 +159,7 @@ async fn extend(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, size: 
         return in_pool(task, state, disk, move |pool, disk| pool.extend(disk, disk_bytes(size))).await;
     }
     blocking(move || {
-        let (path, needed) = (&disk.path, if disk.meta_disk.is_some() { size } else { disk_bytes(size) });
+        let (path, needed) = (&disk.path, if disk.meta_disk.is_some() { size } else { adopted_disk_bytes(size) });
         match File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0))) {
             Ok(bytes) if bytes >= needed => Ok(()),
             Ok(bytes) => Err(format!(

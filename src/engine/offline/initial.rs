@@ -8,6 +8,10 @@ use crate::metadata::superblock::{DeviceFlags, Superblock};
 use crate::model::generation_id::GenerationId;
 use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES};
 
+/// The activity log of a new disk: 512 KiB, whatever its size, because the volume may grow. The most slots need 73 blocks.
+/// With a power of two, the records stay in ring order when their number wraps.
+pub(crate) const INITIAL_STRIPING: Striping = Striping { stripes: 1, stripe_blocks: 128 };
+
 /// Writes internal v09 metadata with `slots` bitmap slots behind `size` bytes of data. It blocks.
 ///
 /// Unlike `create-md`, it overwrites whatever is in the metadata area, such as the metadata and the label that a
@@ -21,7 +25,7 @@ pub(crate) fn create_initial_md(
 ) -> Result<(), OfflineError> {
     let location = MetadataLocation { path: path.to_owned(), placement: Placement::Internal };
     with_device(&location, false, async |device| {
-        let layout = device.layout(Format::V09, slots, Striping::default(), BLOCK_BYTES as u32)?;
+        let layout = device.layout(Format::V09, slots, INITIAL_STRIPING, BLOCK_BYTES as u32)?;
         let usable_bytes = layout.usable_sectors * SECTOR_BYTES;
         if usable_bytes < size {
             let (bytes, minimum) = (device.size(), device.size() + (size - usable_bytes));
