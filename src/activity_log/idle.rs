@@ -10,13 +10,41 @@ pub(super) struct IdleSlots {
     next: Vec<u16>,
     listed: Vec<bool>,
     len: usize,
+    /// Per slot the tick in which it became idle.
+    since: Vec<u32>,
+    now: u32,
 }
 
 impl IdleSlots {
     pub(super) fn new(slots: u16) -> Self {
         assert!(slots < END, "slot numbers end at 65533");
         let size = usize::from(slots) + 1;
-        Self { previous: vec![slots; size], next: vec![slots; size], listed: vec![false; size - 1], len: 0 }
+        let (listed, since) = (vec![false; size - 1], vec![0; size - 1]);
+        Self { previous: vec![slots; size], next: vec![slots; size], listed, len: 0, since, now: 0 }
+    }
+
+    /// Makes room for more slots, and keeps the order and the ages.
+    pub(super) fn grow(&mut self, slots: u16) {
+        let mut grown = Self { now: self.now, ..Self::new(slots) };
+        self.iter().for_each(|slot| grown.push(slot));
+        grown.since[..self.since.len()].copy_from_slice(&self.since);
+        *self = grown;
+    }
+
+    /// Begins the next tick, and returns its number.
+    pub(super) fn tick(&mut self) -> u32 {
+        self.now += 1;
+        self.now
+    }
+
+    /// The tick in which an idle slot became idle.
+    pub(super) fn since(&self, slot: u16) -> u32 {
+        self.since[usize::from(slot)]
+    }
+
+    /// The tick in which the most recently used slot became idle.
+    pub(super) fn latest_since(&self) -> Option<u32> {
+        (self.len > 0).then(|| self.since(self.previous[usize::from(self.anchor())]))
     }
 
     fn anchor(&self) -> u16 {
@@ -39,6 +67,7 @@ impl IdleSlots {
         self.link(last, slot);
         self.link(slot, anchor);
         self.listed[usize::from(slot)] = true;
+        self.since[usize::from(slot)] = self.now;
         self.len += 1;
     }
 

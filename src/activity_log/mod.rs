@@ -18,16 +18,21 @@
 //! Invariants: while recording, a write begins only in a hot extent; an extent is evicted only when no request is in
 //! it; an extent has one slot; at most one record is being written.
 //!
-//! `metadata::activity_record` encodes the records, and the caller writes them.
+//! `metadata::activity_record` encodes the records, and the caller writes them. `automatic` has the policy of a log without
+//! `al-extents`.
 
+mod automatic;
 mod idle;
 mod index;
 mod plan;
+mod sequential;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use self::automatic::Automatic;
+pub(crate) use self::automatic::TICK;
 use self::idle::IdleSlots;
 use self::index::SlotIndex;
 pub use self::plan::{CONTEXT_MAX, Plan, UPDATES_MAX};
@@ -116,6 +121,11 @@ pub struct ActivityLog {
     /// The waiting request that last found no slot to evict.
     starving: Option<StarvedRequest>,
     counters: Counters,
+    /// The number of slots to which the table may grow.
+    slots_max: u16,
+    /// The slots that the planned record empties.
+    retiring: Vec<u16>,
+    automatic: Option<Automatic>,
 }
 
 impl ActivityLog {
@@ -138,6 +148,9 @@ impl ActivityLog {
             context_start: 0,
             starving: None,
             counters: Counters::default(),
+            slots_max: slots,
+            retiring: Vec::new(),
+            automatic: None,
         }
     }
 
@@ -218,7 +231,7 @@ impl ActivityLog {
     }
 
     /// The extents listed as of the last durable record, including those about to be evicted. A flush precedes each
-    /// record, so only these can have been written since the last successful flush.
+    /// record that evicts, so only these can have been written since the last successful flush.
     pub fn named_extents(&self) -> impl Iterator<Item = ExtentIndex> + '_ {
         self.slots.iter().flatten().copied()
     }
@@ -231,7 +244,7 @@ impl ActivityLog {
 
     /// Whether at least half of the slots cannot be evicted now.
     pub(crate) fn is_half_pinned(&self) -> bool {
-        2 * self.pinned_count() >= self.slots.len()
+        2 * self.pinned_count() >= usize::from(self.slots_max)
     }
 
     /// The statistics so far.
@@ -299,7 +312,7 @@ impl ActivityLog {
             "an extent with unslotted pins must not have a slot"
         );
         assert!(self.unslotted_pins.values().all(|&pins| pins > 0), "an unslotted extent must be pinned");
-        let changing = self.plan.as_ref().map_or(0, |plan| plan.updates.len());
+        let changing = self.plan.as_ref().map_or(0, |plan| plan.updates.len()) + self.retiring.len();
         assert_eq!(self.slot_of.len() + self.free.len() + changing, self.slots.len(), "each slot is in one place");
         assert_eq!(self.idle.len(), self.idle.iter().count(), "the idle list's length must match its links");
         self.check_plan();
@@ -307,7 +320,9 @@ impl ActivityLog {
 
     fn check_plan(&self) {
         let Some(plan) = &self.plan else { return };
-        assert!((1..=UPDATES_MAX).contains(&plan.updates.len()), "a record names 1 to 64 changes");
+        let changes = plan.updates.len() + self.retiring.len();
+        assert!((1..=UPDATES_MAX).contains(&changes), "a record names 1 to 64 changes");
+        assert!(self.retiring.iter().all(|slot| self.pins[usize::from(*slot)] == 0), "a retiring slot is not pinned");
         for &(slot, extent) in &plan.updates {
             assert!(!self.slot_of.contains(extent), "an extent being activated must not be active yet");
             assert_eq!(self.pins[usize::from(slot)], 0, "a slot being evicted must not be pinned");

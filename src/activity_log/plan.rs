@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{ActivityLog, Mode, StarvedRequest, extents};
+use super::{ActivityLog, Automatic, Mode, StarvedRequest, extents};
 use crate::model::units::ExtentIndex;
 
 /// The maximum number of slot changes in one record.
@@ -11,7 +11,7 @@ pub const UPDATES_MAX: usize = 64;
 /// still describes every slot.
 pub const CONTEXT_MAX: u16 = 919;
 
-/// An activity log record to write. The caller must flush before it, and make it durable.
+/// An activity log record to write. The caller must make it durable, and flush before it if it evicts an extent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The record's number; its place in the ring follows from it.
@@ -36,12 +36,15 @@ impl ActivityLog {
         if self.is_content() || self.plan.is_some() {
             return None;
         }
-        let (wanted, kept) = self.choose_extents();
-        if wanted.is_empty() {
+        self.grow_if_needed();
+        let (mut wanted, kept) = self.choose_extents();
+        self.add_expected(&mut wanted, &kept);
+        let (updates, mut evicted) = self.assign_slots(wanted, &kept);
+        self.retire(updates.len(), &kept, &mut evicted);
+        if updates.is_empty() && evicted.is_empty() {
             return None;
         }
         let context = self.context();
-        let (updates, evicted) = self.assign_slots(wanted, &kept);
         let plan = Plan {
             number: self.number,
             updates,
@@ -54,10 +57,13 @@ impl ActivityLog {
         Some(plan)
     }
 
-    /// Whether no request or pinned extent needs a record.
+    /// Whether no request or extent needs a record.
     #[must_use]
     pub fn is_content(&self) -> bool {
-        self.waiting.is_empty() && self.unslotted_pins.is_empty() && self.starving.is_none()
+        self.waiting.is_empty()
+            && self.unslotted_pins.is_empty()
+            && self.starving.is_none()
+            && !self.automatic.as_ref().is_some_and(Automatic::has_work)
     }
 
     /// Whether a record is being written.
@@ -80,6 +86,7 @@ impl ActivityLog {
                 None => self.idle.push(slot),
             }
         }
+        self.free_retired_slots();
         self.number = plan.number.wrapping_add(1);
         self.context_start = match plan.context_start + plan.context.len() as u16 {
             end if end >= plan.slots => 0,
@@ -93,6 +100,7 @@ impl ActivityLog {
     /// and position, so the ring never has two damaged blocks.
     pub fn record_failed(&mut self) {
         let plan = self.plan.take().expect("a record was being written");
+        self.free_retired_slots();
         for &(slot, _) in plan.updates.iter().rev() {
             self.slots[usize::from(slot)] = None;
             self.free.push(slot);

@@ -30,6 +30,8 @@ pub(crate) enum CopyMessage {
     Synced,
     /// Primary to copy: the `count` oldest pending writes are retired, and the copies in `lacking` do not have them.
     Retire { count: u32, lacking: u32 },
+    /// Primary to copy, with `Features::LOG_EXTENTS`: a write to these activity log extents follows.
+    LogExtents { extents: Range<u32> },
     /// Primary to copy: these blocks are equal on the receiver and on `node`.
     ClearBits { node: NodeId, ranges: Vec<Range<u64>> },
     /// Primary to copy: store this generation, and keep bitmap slots for these copies.
@@ -100,6 +102,7 @@ impl CopyMessage {
             Self::Accepted => "Accepted",
             Self::Synced => "Synced",
             Self::Retire { .. } => "Retire",
+            Self::LogExtents { .. } => "LogExtents",
             Self::ClearBits { .. } => "ClearBits",
             Self::Generation { .. } => "Generation",
             Self::RequestBitmap { .. } => "RequestBitmap",
@@ -126,6 +129,11 @@ impl CopyMessage {
                 out.put_u8(4);
                 out.put_u32(*count);
                 out.put_u32(*lacking);
+            }
+            Self::LogExtents { extents } => {
+                out.put_u8(16);
+                out.put_u32(extents.start);
+                out.put_u32(extents.end);
             }
             Self::ClearBits { node, ranges } => {
                 out.put_slice(&[5, node.number()]);
@@ -181,6 +189,7 @@ impl CopyMessage {
             9 => Self::Grown { sectors: number(body)?, capacity: number(body)? },
             10 => Self::DigestRequest { id: number(body)?, blocks: range(body)? },
             11 => Self::Digests { id: number(body)?, digests: std::mem::take(body) },
+            16 => Self::LogExtents { extents: body.try_get_u32().ok()?..body.try_get_u32().ok()? },
             _ => return None,
         })
     }
@@ -327,6 +336,7 @@ mod tests {
             any_begin_session(),
             proptest::sample::select(vec![M::Accepted, M::Synced]),
             any::<(u32, u32)>().prop_map(|(count, lacking)| M::Retire { count, lacking }),
+            any::<(u32, u32)>().prop_map(|(start, end)| M::LogExtents { extents: start..end }),
             (any_node(), vec(any_range(), 0..5)).prop_map(|(node, ranges)| M::ClearBits { node, ranges }),
             any::<(u64, u32)>().prop_map(|(id, copies)| M::Generation { generation: GenerationId(id), copies }),
             (any_node(), any::<u64>()).prop_map(|(node, blocks)| M::RequestBitmap { node, blocks }),

@@ -66,6 +66,8 @@ impl Features {
     pub const UNORDERED_WRITES: Self = Self(1 << 25);
     /// shimai only, offered by a multi-copy resource: sessions replace DRBD's exchange of sizes, generations and states.
     pub const MULTI_COPY: Self = Self(1 << 22);
+    /// shimai only, offered by a multi-copy resource: `LogExtents` may be sent.
+    pub(crate) const LOG_EXTENTS: Self = Self(1 << 18);
     /// shimai only: the node allocates no chunks of a thin volume for `Zeroes` that may deallocate.
     pub(crate) const THIN_ZEROES: Self = Self(1 << 21);
     /// The features that shimai offers by default.

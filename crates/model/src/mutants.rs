@@ -88,6 +88,10 @@ pub enum Mutant {
     DisklessPrimaryRefusesGeneration = 39,
     /// An invalidated copy is Inconsistent while it is in the in-sync set.
     InvalidateInSyncCopy = 40,
+    /// An activity log record that only retires extents has no preflush.
+    RetireExtentsWithoutFlush = 55,
+    /// An idle extent is retired before its bitmap page is written.
+    RetireExtentsBeforeBitmap = 56,
     /// A flush confirms the epochs that were completed while it ran.
     FlushConfirmsLaterEpochs = 60,
     /// Writes are sent as unordered in protocols A and B too.
@@ -224,6 +228,16 @@ pub enum Mutant {
     CopyMessageInPair = 228,
     /// A copy that grows to the size of a forced disk does not mark the added space.
     RegainedSpaceNotMarked = 229,
+    /// An automatic activity log retires no idle extents.
+    IdleExtentsStayLogged = 255,
+    /// An automatic activity log does not log ahead of a sequential writer.
+    NoLoggingAhead = 256,
+    /// A copy logs a cold extent only after the Primary has.
+    CopiesLogInTurn = 257,
+    /// A record of an automatic activity log has a preflush although it removes no extent.
+    PreflushBeforeEveryRecord = 258,
+    /// An automatic activity log has only `al-extents` slots.
+    ActivityLogDoesNotGrow = 259,
 }
 
 impl Mutant {

@@ -1,5 +1,6 @@
 //! Unit tests of the activity log.
 
+mod automatic;
 #[cfg(test)]
 pub(super) mod simulation;
 

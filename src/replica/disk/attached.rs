@@ -46,6 +46,12 @@ impl Disk {
         self.writer.moving.as_deref().map_or_else(|| capacity(&self.layout, &self.facts), Move::capacity)
     }
 
+    /// The number of activity log extents of the volume.
+    #[inline]
+    pub(in crate::replica) fn extents(&self) -> u32 {
+        self.bitmap.blocks().div_ceil(EXTENT_BLOCKS) as u32
+    }
+
     /// True from the start of a clean close until the disk fails or is released.
     pub(in crate::replica) fn is_closing(&self) -> bool {
         self.closing.is_some()

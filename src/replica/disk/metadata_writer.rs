@@ -1,8 +1,9 @@
 //! Orders the writes of a volume's metadata.
 //!
 //! There are three kinds. The superblock is written with its newest contents, one write at a time, with preflush and
-//! FUA. Bitmap pages are plain writes, made durable by the flush before the next superblock or record. Activity log
-//! records are written one at a time with preflush and FUA, after the bitmap pages of the extents that they evict.
+//! FUA. Bitmap pages are plain writes, made durable by the flush before the next superblock or eviction. Activity log
+//! records are written one at a time with preflush and FUA, after the bitmap pages of the extents that they evict. An
+//! automatic log omits the preflush of a record that evicts nothing: the log still covers every unflushed write.
 //!
 //! A write to an extent that is not in the activity log waits for these steps. The methods below are in the same order.
 //!
@@ -58,6 +59,7 @@ struct RecordInFlight {
     record: Bytes,
     number: u32,
     needed: PagesNeeded,
+    needs_preflush: bool,
     writing: bool,
 }
 
@@ -109,12 +111,17 @@ impl Disk {
             || !self.log.is_content()
     }
 
-    /// The next log record with the pages that it must wait for, if a write waits for an extent.
+    /// The next log record with the pages that it must wait for, if one is due.
     fn plan_log_record(&mut self) -> Option<RecordInFlight> {
         let plan = self.log.next_record()?;
-        let needed =
-            if Mutant::EvictBeforeBitmapDurable.active() { PagesNeeded::new() } else { self.need_evicted(&plan) };
-        Some(RecordInFlight { record: encode_record(&plan), number: plan.number, needed, writing: false })
+        let only_retires = plan.updates.is_empty();
+        let skips_pages =
+            Mutant::EvictBeforeBitmapDurable.active() || Mutant::RetireExtentsBeforeBitmap.active() && only_retires;
+        let needed = if skips_pages { PagesNeeded::new() } else { self.need_evicted(&plan) };
+        let only_adds = plan.evicted.is_empty() || Mutant::RetireExtentsWithoutFlush.active() && only_retires;
+        let needs_preflush = !(only_adds && self.log.is_automatic()) || Mutant::PreflushBeforeEveryRecord.active();
+        let record = encode_record(&plan, self.log.retiring_slots());
+        Some(RecordInFlight { record, number: plan.number, needed, needs_preflush, writing: false })
     }
 
     /// The bitmap pages of evicted extents that a log record must wait for: those that are dirty or in flight.
@@ -139,11 +146,12 @@ impl Disk {
     }
 }
 
-fn encode_record(plan: &Plan) -> Bytes {
+fn encode_record(plan: &Plan, retiring_slots: &[u16]) -> Bytes {
+    let emptied = retiring_slots.iter().map(|slot| (*slot, None));
     let record = ActivityRecord {
         number: plan.number,
         kind: RecordKind::Update,
-        updates: plan.updates.iter().map(|(slot, extent)| (*slot, Some(*extent))).collect(),
+        updates: plan.updates.iter().map(|(slot, extent)| (*slot, Some(*extent))).chain(emptied).collect(),
         slots: plan.slots,
         context_start: plan.context_start,
         context: plan.context.clone(),
@@ -243,8 +251,10 @@ impl LocalDisk<'_> {
         }
         record.writing = true;
         let (offset, payload) = (disk.layout.activity_log_block_offset(record.number), record.record.clone());
+        let preflush = flushes && record.needs_preflush && !Mutant::MetadataWithoutPreflush.active();
         self.counters.activity_writes += 1;
-        self.write_metadata(out, Pending::ActivityRecord(self.volume), offset, payload, flushes);
+        let operation = DiskOperation::Write { area: Area::Metadata, offset, payload, preflush, fua: flushes };
+        self.submit_direct(out, Pending::ActivityRecord(self.volume), operation);
     }
 
     /// Submits a metadata write. A `stable` one has preflush and FUA.

@@ -33,6 +33,7 @@ mod continuation;
 pub(super) mod detach;
 pub(super) mod error;
 pub(super) mod io;
+pub(super) mod log_tuning;
 pub(super) mod marks;
 mod metadata_move;
 pub(super) mod metadata_writer;

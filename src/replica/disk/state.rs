@@ -1,9 +1,10 @@
 //! The state of a volume's backing device that outlives the attached disk.
 
 use super::attach::Attach;
+use super::log_tuning::LogTuning;
 use super::resize::ResizeState;
 use crate::model::state::DiskState;
-use crate::model::time::Instant;
+use crate::model::time::{Instant, earlier};
 use crate::replica::event::DeviceFacts;
 
 /// The attach and resize state of a volume's backing device.
@@ -16,6 +17,7 @@ pub(in crate::replica) struct Backing {
     pub(super) measured: Option<DeviceFacts>,
     pub(super) metadata_disk_state: DiskState,
     pub(super) write_back_at: Option<Instant>,
+    pub(in crate::replica) log_tuning: LogTuning,
     /// The number of attaches that have read their metadata.
     pub(super) incarnations: u64,
     /// The next attach may take over a disk that carries the peer's node id (`node_ids`).
@@ -32,6 +34,7 @@ impl Backing {
             measured: None,
             metadata_disk_state: DiskState::Diskless,
             write_back_at: None,
+            log_tuning: LogTuning::default(),
             incarnations: 0,
             may_swap_node_ids: false,
             detach_reason: None,
@@ -47,9 +50,9 @@ impl Backing {
         self.metadata_disk_state
     }
 
-    /// The time of the next periodic write of dirty bitmap pages.
+    /// The time of the next periodic write of dirty bitmap pages, or of the next tick of the activity log.
     pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
-        self.write_back_at
+        earlier(self.write_back_at, self.log_tuning.next_deadline())
     }
 
     /// Why the state machine itself dropped the last disk. The engine knows only of I/O errors and commands.

@@ -184,6 +184,7 @@ impl Resource {
 
     pub(super) fn on_record_written(&mut self, volume: VolumeIndex) {
         let Some(admitted) = self.volumes[volume].disk.as_mut().map(Disk::on_log_record_written) else { return };
+        self.advance_log_timer(volume);
         if self.volumes[volume].has_disk() {
             // Otherwise the disk was dropped meanwhile, and the waiting writes continued without it.
             self.on_extents_hot(volume, &admitted);
@@ -213,6 +214,7 @@ impl Resource {
     pub(in crate::replica) fn on_write_back_timer(&mut self, volume: VolumeIndex) {
         let mut local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
         local.backing.on_write_back_timer(self.out.now, &mut local.disk);
+        self.advance_log_timer(volume);
     }
 
     /// Schedules a write of the volume's superblock. Returns its version, or `None` without a disk. See

@@ -19,7 +19,8 @@ use crate::wire::packet::{ConnectionFeatures, Packet, Protocol, Sizes, SyncParam
 impl Resource {
     pub(in crate::replica) fn own_features(&self, peer: PeerIndex) -> ConnectionFeatures {
         let own = handshake::own_features(&self.peers[peer].settings, self.lease.gate().is_managed());
-        let rules = if self.is_multi_copy() { Features::MULTI_COPY } else { Features::NONE };
+        let rules =
+            if self.is_multi_copy() { Features::MULTI_COPY.with(Features::LOG_EXTENTS) } else { Features::NONE };
         ConnectionFeatures { features: own.features.with(rules), ..own }
     }
 

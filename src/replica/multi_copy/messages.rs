@@ -24,7 +24,7 @@ pub(super) fn expect_that(condition: bool) -> Result<(), Unexpected> {
 impl Resource {
     pub(in crate::replica) fn on_copy_message(&mut self, volume: VolumeIndex, peer: PeerIndex, message: CopyMessage) {
         let name = message.name();
-        if !matches!(message, CopyMessage::Retire { .. }) {
+        if !matches!(message, CopyMessage::Retire { .. } | CopyMessage::LogExtents { .. }) {
             self.note_copy_change();
         }
         if !self.has_multi_copy_link(peer) || self.route_copy_message(volume, peer, message).is_err() {
@@ -49,6 +49,7 @@ impl Resource {
             M::Digests { id, digests } => self.on_digests(volume, self.node_of(peer), id, digests),
             _ if !self.is_copy_of(volume, peer) => return Err(Unexpected),
             M::Retire { count, lacking } => self.on_retire(volume, count, NodeSet(lacking))?,
+            M::LogExtents { extents } => self.on_log_extents(volume, extents),
             M::ClearBits { node, ranges } => self.on_clear_bits(volume, node, &ranges),
             M::Generation { generation, copies } => self.on_generation(volume, generation, NodeSet(copies))?,
             M::RequestBitmap { node, blocks } => self.on_bitmap_request(volume, peer, node, blocks)?,

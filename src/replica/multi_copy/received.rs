@@ -4,6 +4,7 @@
 //! marks it, and so does the end of the session.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use super::messages::{Unexpected, expect_that};
 use crate::model::mutants::Mutant;
@@ -53,6 +54,14 @@ impl ReceivedWrites {
 }
 
 impl Resource {
+    /// Handles `LogExtents`. It only saves time: each write still pins its extents when it arrives.
+    pub(super) fn on_log_extents(&mut self, volume: VolumeIndex, extents: Range<u32>) {
+        if let Some(disk) = self.volumes[volume].usable_disk() {
+            disk.log.expect_writes(extents.start..extents.end.min(disk.extents()));
+            self.out.needs_another_pass = true;
+        }
+    }
+
     /// Adds a write from the Primary, and returns its number.
     pub(in crate::replica) fn add_received_write(&mut self, volume: VolumeIndex, range: SectorRange) -> u64 {
         if Mutant::MirroredWriteClearsBit.active()

@@ -21,6 +21,7 @@ use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 use crate::replica::node_set::NodeSet;
 use crate::replica::request::{Local, Net, Write};
 use crate::wire::copy_message::CopyMessage;
+use crate::wire::framing::Features;
 use crate::wire::packet::DataFlags;
 
 /// The unconfirmed data at which an asynchronous copy is given up if `congestion-fill` is not set: 32 MiB.
@@ -100,6 +101,21 @@ impl Resource {
         let in_session = self.copies.peers.iter().map(|peer| &peer.volumes[volume]).filter(|at| at.session.is_some());
         let theirs = in_session.filter_map(|at| at.status).map(|status| usize::from(status.log_slots.max(SLOTS_MIN)));
         self.copies.volumes[volume].writes.extents_max = theirs.chain(own).min();
+    }
+
+    /// Lets the awaited copies log the extents of a write while it waits for the local activity log.
+    pub(in crate::replica) fn announce_cold_write(&mut self, volume: VolumeIndex, range: SectorRange) {
+        let is_automatic = self.volumes[volume].disk.as_ref().is_some_and(|disk| disk.log.is_automatic());
+        if !self.is_multi_copy() || !is_automatic || Mutant::CopiesLogInTurn.active() {
+            return;
+        }
+        let (first, last) = range.extents();
+        for peer in self.peers.indices() {
+            let is_mirrored = self.session(volume, peer).is_some_and(|it| it.first_write.is_some());
+            if is_mirrored && self.is_awaited(peer) && self.has_feature(peer, Features::LOG_EXTENTS) {
+                self.send_copy_message(volume, peer, CopyMessage::LogExtents { extents: first.0..last.0 + 1 });
+            }
+        }
     }
 
     /// Submits a write that has its range and its local extents, or lets it wait for room in the copies' activity logs.

@@ -3,9 +3,12 @@
 //! An extent becomes hot when `disk::metadata_writer` has made a log record durable. A token identifies each waiting
 //! write. It is an application write, or a write from a diskless peer.
 
+use std::time::Duration;
+
 use super::write::{Local, Write};
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
+use crate::replica::disk::log_tuning::LogTuning;
 use crate::replica::index::{PeerWriteKey, VolumeIndex, WriteKey};
 
 const PEER_WRITE: u64 = 1 << 63;
@@ -41,6 +44,7 @@ impl Resource {
             self.submit_write(write);
         } else {
             self.requests.writes[write].waiting_for_log = true;
+            self.announce_cold_write(volume, range);
         }
     }
 
@@ -107,5 +111,25 @@ impl Resource {
             self.submit_write(write);
         }
         self.fail_waiting_peer_writes(volume);
+    }
+}
+
+/// The automatic activity log.
+impl Resource {
+    /// Lets a volume's log age its idle extents.
+    pub(in crate::replica) fn advance_log_timer(&mut self, volume: VolumeIndex) {
+        let state = &mut self.volumes[volume];
+        let has_disk = state.has_disk();
+        let log = state.disk.as_mut().filter(|_| has_disk).map(|disk| &mut disk.log);
+        state.backing.log_tuning.advance(self.out.now, log);
+    }
+
+    /// For the simulators: makes the logs of later attaches automatic, with this tick and at most so many slots, or fixed.
+    #[doc(hidden)]
+    pub fn scale_activity_logs(&mut self, automatic: Option<(Duration, u16)>) {
+        self.out.automatic.al_extents = automatic.is_some();
+        if let Some((tick, slots_max)) = automatic {
+            self.volumes.iter_mut().for_each(|volume| volume.backing.log_tuning = LogTuning::new(tick, slots_max));
+        }
     }
 }

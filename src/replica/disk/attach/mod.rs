@@ -30,11 +30,10 @@ use super::metadata_writer::{MetadataWriter, Then, WRITE_BACK_INTERVAL};
 use super::node_ids;
 use super::slots::SlotMap;
 use super::state::Backing;
-use crate::activity_log::ActivityLog;
 use crate::bitmap::Bitmap;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::metadata::METADATA_BLOCK_BYTES;
-use crate::metadata::activity_record::{Replay, replay, slots_limit};
+use crate::metadata::activity_record::{Replay, replay};
 use crate::metadata::flags::{DeviceFlags, PeerFlags};
 use crate::metadata::layout::{Format, Layout, Placement, superblock_offset};
 use crate::metadata::superblock::{Superblock, SuperblockError, UnverifiedSuperblock};
@@ -208,9 +207,8 @@ impl Backing {
             })
             .collect();
         let replay = replay(ring);
-        let ring_blocks = layout.striping.ring_blocks();
-        let slots = u32::from(cx.disk.settings.al_extents).min(slots_limit(ring_blocks)).max(67);
-        superblock.al_nr_extents = slots;
+        let (log, slots) = self.log_tuning.create_log(cx, layout.striping.ring_blocks());
+        superblock.al_nr_extents = slots.into();
         self.incarnations += 1;
         let blocks = sectors.div_ceil(BLOCK_SECTORS);
         let crashed = superblock.flags.contains(DeviceFlags::CRASHED_PRIMARY)
@@ -218,7 +216,7 @@ impl Backing {
         let disk = cx.disk.attached.insert(Disk {
             bitmap: Bitmap::new(blocks, layout.max_peers as usize),
             slot_map: cx.facts.is_multi_copy.then(|| SlotMap::of(&superblock)),
-            log: ActivityLog::new(slots as u16, 0),
+            log,
             writer: MetadataWriter::default(),
             crashed_primary: crashed && !Mutant::IgnoreCrashedPrimary.active(),
             closing: None,

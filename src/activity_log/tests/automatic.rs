@@ -1,0 +1,131 @@
+//! The automatic log, with its records encoded into a ring and replayed as after a crash.
+
+use std::collections::BTreeSet;
+
+use crate::activity_log::*;
+use crate::metadata::activity_record::{ActivityRecord, RecordKind, Replay, initialised_block, replay, slots_limit};
+
+struct Fixture {
+    log: ActivityLog,
+    ring: Vec<[u8; 4096]>,
+    /// The number of records that have removed an extent.
+    preflushes: usize,
+}
+
+impl Fixture {
+    fn new(ring_blocks: u32) -> Self {
+        let log = ActivityLog::automatic(slots_limit(ring_blocks) as u16);
+        Self { log, ring: vec![initialised_block(); ring_blocks as usize], preflushes: 0 }
+    }
+
+    fn write_records(&mut self) {
+        while let Some(Plan { number, updates, slots, context_start, context, evicted }) = self.log.next_record() {
+            let retired = self.log.retiring_slots().iter().map(|slot| (*slot, None));
+            let updates = updates.into_iter().map(|(slot, extent)| (slot, Some(extent))).chain(retired).collect();
+            let record = ActivityRecord { number, kind: RecordKind::Update, updates, slots, context_start, context };
+            let place = number as usize % self.ring.len();
+            self.ring[place] = record.encode();
+            self.preflushes += usize::from(!evicted.is_empty());
+            self.log.record_written(&mut Vec::new());
+        }
+        assert!(self.log.is_content());
+    }
+
+    fn write(&mut self, first: u32, count: u32) {
+        let (first, last) = (ExtentIndex(first), ExtentIndex(first + count - 1));
+        self.log.begin(0, first, last);
+        self.write_records();
+        self.log.complete(first, last);
+    }
+
+    fn tick(&mut self) {
+        self.log.tick();
+        self.write_records();
+    }
+
+    /// The extents that an attach finds if the next record is torn. They must be the hot ones.
+    fn replayed(&self) -> Vec<u32> {
+        self.log.check();
+        let torn = self.log.number as usize % self.ring.len();
+        let blocks = self.ring.iter().enumerate().filter(|(place, _)| *place != torn).map(|(_, block)| &block[..]);
+        let Replay::Hot { extents, .. } = replay(blocks) else { panic!("no record was written") };
+        assert_eq!(extents, self.log.hot_extents().collect::<BTreeSet<_>>());
+        extents.into_iter().map(|extent| extent.0).collect()
+    }
+}
+
+#[test]
+fn ring_describes_every_hot_extent_while_the_table_grows_evicts_and_retires() {
+    let (mut fixture, mut random) = (Fixture::new(4), fastrand::Rng::with_seed(1));
+    for step in 0..300 {
+        fixture.write(random.u32(0..20_000), random.u32(1..=64));
+        if step > 150 && step % 3 == 0 {
+            fixture.tick();
+        }
+        let logged = fixture.replayed().len();
+        assert!(step != 150 || logged > 2600, "{logged}");
+    }
+}
+
+#[test]
+fn largest_log_evicts_only_beyond_its_slots_and_then_in_batches() {
+    let mut fixture = Fixture::new(128);
+    (0..1057).for_each(|index| fixture.write(index * 62, 62));
+    assert_eq!((fixture.replayed().len(), fixture.preflushes), (usize::from(SLOTS_MAX), 0));
+    (100_000..100_640).for_each(|extent| fixture.write(extent, 1));
+    assert_eq!((fixture.replayed()[0], fixture.preflushes), (640, 10));
+}
+
+#[test]
+fn quiet_volume_retires_all_extents() {
+    let mut fixture = Fixture::new(8);
+    (0..4).for_each(|index| fixture.write(index * 50, 50));
+    (0..3).for_each(|_| fixture.tick());
+    assert_eq!(fixture.replayed().len(), 200);
+    fixture.tick();
+    assert!(fixture.replayed().is_empty() && !fixture.log.needs_ticks());
+}
+
+#[test]
+fn busy_volume_retires_only_extents_that_are_unused_and_not_pinned() {
+    let mut fixture = Fixture::new(8);
+    fixture.write(0, 3);
+    fixture.log.begin(0, ExtentIndex(0), ExtentIndex(0));
+    for _ in 0..13 {
+        assert_eq!(fixture.replayed(), [0, 1, 2]);
+        fixture.write(2, 1);
+        fixture.tick();
+    }
+    assert_eq!(fixture.replayed(), [0, 2]);
+}
+
+#[test]
+fn write_waits_for_an_extent_that_is_being_retired_or_is_only_expected() {
+    let mut fixture = Fixture::new(8);
+    fixture.write(5, 1);
+    let log = &mut fixture.log;
+    (0..4).for_each(|_| log.tick());
+    log.expect_writes(9..10);
+    assert_eq!(log.next_record().unwrap().evicted, [ExtentIndex(5)]);
+    for extent in [5, 9] {
+        assert_eq!(log.begin(extent.into(), ExtentIndex(extent), ExtentIndex(extent)), Begin::Queued);
+    }
+    let mut admitted = Vec::new();
+    log.record_written(&mut admitted);
+    assert_eq!(admitted, [9]);
+    log.next_record().unwrap();
+    log.record_written(&mut admitted);
+    assert_eq!(admitted, [9, 5]);
+}
+
+#[test]
+fn sequential_writer_waits_three_times_and_nothing_beyond_the_volume_is_logged() {
+    let mut fixture = Fixture::new(8);
+    for extent in 0..200 {
+        fixture.log.predict_after(ExtentIndex(extent), 200);
+        fixture.write(extent, 1);
+    }
+    let Counters { misses, records, .. } = fixture.log.counters();
+    assert_eq!((misses, fixture.replayed().len()), (3, 200));
+    assert!(records < 35, "{records}");
+}
