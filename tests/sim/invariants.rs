@@ -32,6 +32,7 @@ use shimai::model::units::EXTENT_BLOCKS;
 use shimai::replica::action::{DiskOperation, RequestError};
 use shimai::replica::settings::OnCongestion;
 
+use crate::activity_log::may_be_logged_ahead;
 use crate::client::{Expectation, Outstanding};
 use crate::contents::SECTOR;
 use crate::crash_image;
@@ -733,7 +734,10 @@ impl Simulation {
         let mut dirty = bits.flat_map(|(index, word)| {
             (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| index as u64 * 64 + bit)
         });
-        if let Some(block) = dirty.find(|block| !written.contains(&(block / group_blocks))) {
+        let scale = self.profile.log_scale.filter(|_| self.invariants.crashes > 0);
+        let is_written = |group: u64| written.contains(&group);
+        let is_expected = |group: u64| is_written(group) || may_be_logged_ahead(scale, group, is_written);
+        if let Some(block) = dirty.find(|block| !is_expected(block / group_blocks)) {
             self.fail("G6", format!("{} requests block {block}, which was never written", name(node)));
         }
     }

@@ -22,6 +22,7 @@
 //!
 //! Real processes, sockets and files are tested in `tests/e2e`.
 
+mod activity_log;
 mod checkpoints;
 mod client;
 mod clock;

@@ -23,6 +23,8 @@ const REPLICA_MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::WriteWithoutActivityRecord, 20, Profile::draw),
     (Mutant::ActivityRecordNotFlushed, 51, Profile::draw),
     (Mutant::EvictBeforeBitmapDurable, 20, many_extents),
+    (Mutant::RetireExtentsWithoutFlush, 200, retiring_extents),
+    (Mutant::RetireExtentsBeforeBitmap, 200, retiring_extents),
     (Mutant::ClearBitBeforeAck, 20, Profile::draw),
     (Mutant::AckProtocolCOnReceipt, 20, Profile::draw),
     (Mutant::NoGenerationAfterPeerLoss, 20, Profile::draw),
@@ -238,6 +240,11 @@ fn split_brains(seed: u64) -> Profile {
 /// A profile that writes more extents than the activity log has slots.
 fn many_extents(seed: u64) -> Profile {
     first_matching(seed, |it| it.load.sweep > 0)
+}
+
+/// A profile whose activity log retires extents after a few milliseconds.
+fn retiring_extents(seed: u64) -> Profile {
+    Profile { log_scale: Some((Duration::from_millis(5), 67)), ..Profile::draw(seed) }
 }
 
 /// A profile with constant activity log writes and power failures.

@@ -14,6 +14,7 @@ use shimai::wire::auth::{DigestAlgorithm, HmacAlgorithm};
 use shimai::wire::framing::Features;
 use shimai::wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
+use crate::activity_log::{LogScale, draw_log_scale};
 use crate::network::LinkParameters;
 use crate::rng::{Rng, mix};
 
@@ -219,6 +220,7 @@ pub(crate) struct Profile {
     /// Whether resizes, client disconnects and invalidations happen in any state. See [`Self::act_in_any_state`].
     pub(crate) acts_in_any_state: bool,
     pub(crate) makes_checkpoints: bool,
+    pub(crate) log_scale: LogScale,
     /// While faults happen, the operator repairs only by following `why`.
     pub(crate) follows_advice: bool,
     /// Disk faults hit either node, not always the same one.
@@ -244,6 +246,7 @@ impl Profile {
         let rng = &mut Rng::new(mix(seed ^ 0x57a1_e000));
         (profile.follows_advice, profile.both_disks_fail) = (rng.chance(300), rng.chance(400));
         profile.draw_barriers();
+        profile.log_scale = draw_log_scale(seed);
         profile
     }
 
@@ -405,6 +408,7 @@ impl Profile {
             discards_blindly: false,
             acts_in_any_state: false,
             makes_checkpoints: false,
+            log_scale: None,
             follows_advice: false,
             both_disks_fail: false,
             is_managed: false,

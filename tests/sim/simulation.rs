@@ -448,7 +448,8 @@ impl Simulation {
         let volumes = self.volumes();
         let host = &mut self.nodes[node];
         host.incarnation += 1;
-        let resource = Resource::new(self.profile.settings(node, host.incarnation));
+        let mut resource = Resource::new(self.profile.settings(node, host.incarnation));
+        resource.scale_activity_logs(self.profile.log_scale);
         host.process = Some(Process {
             facts: (0..volumes).map(|volume| facts(&resource, volume)).collect(),
             resource,

@@ -30,7 +30,7 @@ pub(super) struct Storage {
     /// One device for the data of each volume; then one for the metadata of each, if that is external.
     pub(super) devices: Vec<Disk>,
     /// The layout of each volume's metadata when it was created.
-    layouts: Vec<Layout>,
+    pub(super) layouts: Vec<Layout>,
     pub(super) remembered: Vec<Option<RememberedSizes>>,
     /// By volume and cell: the stamp that a read of the device returns.
     pub(super) stamps: Vec<Vec<Stamp>>,
@@ -93,7 +93,7 @@ impl Storage {
         storage
     }
 
-    fn metadata_device(&self, volume: usize) -> usize {
+    pub(super) fn metadata_device(&self, volume: usize) -> usize {
         self.devices.len() - self.layouts.len() + volume
     }
 
@@ -172,6 +172,7 @@ impl Simulation {
             }
             (Area::Metadata, Some((_, true))) => {
                 self.count_evictions(host, &operation);
+                self.check_log_record(host, &operation);
                 self.maybe_trigger_fault(20);
             }
             _ => {}
@@ -200,8 +201,8 @@ impl Simulation {
         let Ok(ActivityRecord { updates, context, .. }) = ActivityRecord::decode(payload) else { return };
         let is_primary = self.running(host).is_some_and(|replica| replica.resource.role() == Role::Primary);
         // The log is so small that the context of each record has all slots.
-        for (slot, _) in updates {
-            if context[usize::from(slot)].is_some() {
+        for (slot, extent) in updates {
+            if extent.is_some() && context[usize::from(slot)].is_some() {
                 self.count(if is_primary { "evictions on a Primary" } else { "evictions on a copy" });
             }
         }

@@ -11,6 +11,7 @@ use super::ledger::{Stamp, stamp_in};
 use super::profile::EXTENT_BLOCKS;
 use super::replica::{Replica, describe_report};
 use super::simulation::{HostId, NAMES, Simulation, host_of};
+use crate::activity_log::may_be_logged_ahead;
 use crate::contents::{BLOCK, SECTOR};
 use crate::disk::Span;
 
@@ -261,10 +262,12 @@ impl Simulation {
         }
         let (first, last) = (start / BLOCK, (end - 1) / BLOCK);
         let is_expected = if self.ledger.may_resync_extents {
-            (first / EXTENT_BLOCKS..=last / EXTENT_BLOCKS).all(|extent| {
+            let is_written = |extent: u64| {
                 let span = (extent * EXTENT_BLOCKS * BLOCK, (extent + 1) * EXTENT_BLOCKS * BLOCK);
                 self.ledger.cells[volume][self.profile.cells_in(span)].iter().any(|cell| cell.submitted > 0)
-            })
+            };
+            (first / EXTENT_BLOCKS..=last / EXTENT_BLOCKS)
+                .all(|extent| is_written(extent) || may_be_logged_ahead(self.profile.log_scale, extent, is_written))
         } else {
             let blocks = self.ledger.cells[volume][self.profile.cells_in((start, end))].chunks(2);
             blocks.filter(|cells| cells.iter().any(|cell| cell.submitted > 0)).count() as u64 == last + 1 - first

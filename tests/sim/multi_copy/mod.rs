@@ -14,6 +14,7 @@
 //! clients, ledger       applications, and what was promised to them
 //! device                the block device of a Primary
 //! invariants            R1 to R5 of `docs/dev/multi-copy.md`
+//! activity_log          the invariants of the automatic activity log
 //! faults, operator      injected faults and admin commands
 //! changes               adding, removing and replacing copies
 //! alone                 promotion without the cluster
@@ -22,6 +23,7 @@
 //! `SHIMAI_COPIES_SEEDS=n` runs `n` seeds from `SHIMAI_SIM_BASE`. `SHIMAI_COPIES_SEED=n` runs one and prints its
 //! timeline.
 
+mod activity_log;
 mod alone;
 mod changes;
 mod clients;

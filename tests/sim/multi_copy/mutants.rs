@@ -6,6 +6,7 @@ use shimai::metadata::layout::Format;
 use shimai::model::mutants::Mutant;
 use shimai::replica::settings::ResyncSettings;
 
+use super::activity_log::sequential_writer;
 use super::profile::Fault::{
     BlankDisk, BreakLink, ChangeSite, CutAllData, CutLink, CutSites, DoublePowerLoss, Exclude, Invalidate, Kill, Lag,
     Move, PowerLoss, Reset, Standby, TotalPowerLoss,
@@ -17,6 +18,11 @@ use crate::rng::Rng;
 
 pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::CopySkipsActivityLog, 1000, power_losses),
+    (Mutant::IdleExtentsStayLogged, 5, sequential_writer),
+    (Mutant::NoLoggingAhead, 5, sequential_writer),
+    (Mutant::CopiesLogInTurn, 5, sequential_writer),
+    (Mutant::PreflushBeforeEveryRecord, 5, sequential_writer),
+    (Mutant::ActivityLogDoesNotGrow, 5, sequential_writer),
     (Mutant::RetireMarksNothing, 1000, Profile::synchronous),
     (Mutant::RetireIgnoresUncountedCopy, 1000, Profile::synchronous),
     (Mutant::TargetMarksOneSlot, 1000, Profile::synchronous),

@@ -9,6 +9,7 @@ use shimai::model::ids::{NodeId, VolumeNumber};
 use shimai::replica::settings::{Congestion, OnIoError, PeerSettings, ResyncSettings, VolumeSettings};
 
 use super::simulation::NAMES;
+use crate::activity_log::{LogScale, draw_log_scale};
 use crate::profile::{MICROSECOND, MILLISECOND, SECOND};
 use crate::rng::Rng;
 
@@ -180,6 +181,9 @@ pub(crate) struct Profile {
     pub(crate) has_external_metadata: bool,
     pub(crate) volume: VolumeSettings,
     pub(crate) peer: PeerSettings,
+    pub(crate) log_scale: LogScale,
+    /// True if a client writes to each extent in turn at the end.
+    pub(crate) ends_with_sequential_writer: bool,
     pub(crate) has_handlers: bool,
     pub(crate) fails_without_quorum: bool,
     /// The longest ordinary disk operation of each host.
@@ -391,6 +395,8 @@ impl Profile {
             has_external_metadata,
             volume: draw_volume(has_external_metadata, rng),
             peer: draw_peer(rng),
+            log_scale: draw_log_scale(seed),
+            ends_with_sequential_writer: false,
             has_handlers: rng.chance(200),
             fails_without_quorum: rng.chance(200),
             disk_latency: (0..hosts).map(|_| rng.spread(100 * MICROSECOND, 8 * MILLISECOND)).collect(),

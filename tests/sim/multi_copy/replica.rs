@@ -369,6 +369,7 @@ impl Simulation {
         let mut resource =
             if is_multi_copy { Resource::new_multi_copy(settings, options) } else { Resource::new(settings) };
         let now = self.clock(host);
+        resource.scale_activity_logs(self.profile.log_scale);
         self.hosts[host].device.offer_record(&mut resource, now);
         self.operator.runs += 1;
         self.hosts[host].replica = Some(Box::new(Replica {

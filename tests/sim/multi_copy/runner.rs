@@ -13,7 +13,8 @@ const SEEDS: u64 = if cfg!(debug_assertions) { 4 } else { 500 };
 const RECOVERY_TIMEOUT: u64 = 90 * SECOND;
 const POLL_INTERVAL: u64 = 100 * MILLISECOND;
 /// What every test must count, and how often per 1000 seeds.
-const COMMON_COVERAGE: [(&str, u64); 6] = [
+const COMMON_COVERAGE: [(&str, u64); 7] = [
+    ("records that retire extents", 1000),
     ("evictions on a copy", 500),
     ("reads of a bad sector", 10),
     ("writes made alone and kept", 50),
@@ -62,8 +63,11 @@ fn run_phases(sim: &mut Simulation) {
     sim.end_faults();
     run_until_serving(sim);
     sim.clients.are_stopped = true;
-    run_until(sim, |sim| sim.recovery_blocker().or_else(|| sim.unfinished_work()));
+    run_until(sim, |sim| sim.recovery_blocker().or_else(|| sim.unfinished_work()).or_else(|| sim.unretired_extents()));
     sim.check_copies_are_equal();
+    if sim.profile.ends_with_sequential_writer && sim.failure.is_none() {
+        sim.write_sequentially();
+    }
     if sim.profile.ends_with_corruption && sim.failure.is_none() {
         // A delayed message could still move the role.
         sim.run(2 * SECOND);
