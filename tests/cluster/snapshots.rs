@@ -8,7 +8,9 @@ use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
 use crate::volume_lab::{NAMES, VolumeLab, items};
 use crate::writer::{Writer, local_connector};
+use shimai::io::reflink;
 use std::fs;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
@@ -116,6 +118,26 @@ fn reflinked_snapshot_is_the_same_instant_on_both_nodes_and_shares_its_blocks() 
     lab.ok(CLIENT, "snapshot create data last");
     let is_shared = |path: &Path| run(tool("xfs_io").args(["-r", "-c", "fiemap -v"]).arg(path)).contains("0x200");
     assert!(lab.copies("data").iter().all(|path| is_shared(path)), "no extent has FIEMAP_EXTENT_SHARED");
+}
+
+#[test]
+fn fragmented_volume_is_cloned_in_ranges_while_a_client_writes() {
+    let xfs = Xfs::new();
+    let lab = VolumeLab::new();
+    lab.ok(CLIENT, &format!("pool create fast --dir {}", xfs.path().join("pool").display()));
+    lab.ok(CLIENT, "volume create data --size 16M --nodes alpha,bravo --pool fast");
+    lab.wait_until_idle();
+    let mut client = lab.open(lab.primary("data"), "data");
+    let offsets = (u64::from(VOLUME_BYTES)..16 << 20).step_by(24 << 10);
+    offsets.clone().for_each(|offset| client.write(offset, &[7; 4096]).unwrap());
+    assert_same_instant_under_writes(&lab);
+    for (side, copy) in lab.copies("data").into_iter().enumerate() {
+        let file = fs::File::open(copy).unwrap();
+        assert!(reflink::short_clone_end(file.as_fd(), &(4 << 20..16 << 20)).unwrap() < 8 << 20);
+        assert!(reflink::shared_bytes(&file).unwrap() >= 512 * 4096);
+        let mut snapshot = lab.open(side, "data@one");
+        offsets.clone().for_each(|offset| assert!(snapshot.read(offset, 4096).unwrap() == vec![7; 4096], "{offset}"));
+    }
 }
 
 #[test]

@@ -2,7 +2,8 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
+use std::ops::Range;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -49,8 +50,18 @@ mod calls {
 /// The file system has no reflinks, the files are on different file systems, or `bytes` is not a multiple of the block
 /// size.
 pub fn clone(source: &File, target: &File, bytes: u64) -> io::Result<()> {
-    let range =
-        libc::file_clone_range { src_fd: source.as_raw_fd().into(), src_offset: 0, src_length: bytes, dest_offset: 0 };
+    clone_range(source.as_fd(), target.as_fd(), &(0..bytes))
+}
+
+/// Like [`clone`], for the same range of both files. An empty range reaches to the end of `source`.
+///
+/// Writes to both files wait meanwhile, for a time that grows with the number of extents. See [`short_clone_end`].
+///
+/// # Errors
+/// As for [`clone`]. A part of the range may have been cloned.
+pub fn clone_range(source: BorrowedFd<'_>, target: BorrowedFd<'_>, bytes: &Range<u64>) -> io::Result<()> {
+    let (src_fd, src_length) = (source.as_raw_fd().into(), bytes.end - bytes.start);
+    let range = libc::file_clone_range { src_fd, src_offset: bytes.start, src_length, dest_offset: bytes.start };
     // SAFETY: the kernel reads one `file_clone_range`, which lives until the call returns, and so do both descriptors.
     unsafe { calls::clone_range(target.as_raw_fd(), &raw const range) }?;
     Ok(())
@@ -70,17 +81,7 @@ pub fn is_supported(directory: &Path) -> bool {
 pub fn shared_bytes(file: &File) -> io::Result<u64> {
     let (mut shared, mut start) = (0, 0);
     loop {
-        let mut map = ExtentMap {
-            start,
-            length: u64::MAX - start,
-            flags: 0,
-            mapped: 0,
-            capacity: EXTENTS_PER_CALL as u32,
-            reserved: 0,
-            extents: [Extent::default(); EXTENTS_PER_CALL],
-        };
-        // SAFETY: the kernel writes the header and at most `capacity` extents, all within `map`, before the call returns.
-        unsafe { calls::map_extents(file.as_raw_fd(), &raw mut map) }?;
+        let map = map_extents(file.as_fd(), &(start..u64::MAX))?;
         let extents = &map.extents[..EXTENTS_PER_CALL.min(map.mapped as usize)];
         shared += extents.iter().filter(|it| it.flags & EXTENT_SHARED != 0).map(|it| it.length).sum::<u64>();
         match extents.last() {
@@ -88,4 +89,30 @@ pub fn shared_bytes(file: &File) -> io::Result<u64> {
             _ => return Ok(shared),
         }
     }
+}
+
+/// The offset up to which a range has at most 256 extents, which take a few milliseconds to clone.
+///
+/// # Errors
+/// The file system cannot list extents, or the range is empty.
+pub fn short_clone_end(file: BorrowedFd<'_>, bytes: &Range<u64>) -> io::Result<u64> {
+    let map = map_extents(file, bytes)?;
+    let last = map.extents.last().filter(|_| map.mapped == map.capacity);
+    Ok(last.map_or(bytes.end, |last| bytes.end.min(last.logical + last.length)))
+}
+
+/// Lists the first extents of a range.
+fn map_extents(file: BorrowedFd<'_>, bytes: &Range<u64>) -> io::Result<ExtentMap> {
+    let mut map = ExtentMap {
+        start: bytes.start,
+        length: bytes.end - bytes.start,
+        flags: 0,
+        mapped: 0,
+        capacity: EXTENTS_PER_CALL as u32,
+        reserved: 0,
+        extents: [Extent::default(); EXTENTS_PER_CALL],
+    };
+    // SAFETY: the kernel writes the header and at most `capacity` extents, all within `map`, before the call returns.
+    unsafe { calls::map_extents(file.as_raw_fd(), &raw mut map) }?;
+    Ok(map)
 }

@@ -232,14 +232,21 @@ impl DirectoryPool<'_> {
     ) -> Result<PathBuf, String> {
         self.create_directory()?;
         let path = self.partial_file(disk);
+        let source = match contents {
+            Contents::CopyOf { disk, bytes } => Some((Path::new(&disk.path), bytes)),
+            Contents::Blank => None,
+            Contents::ForCloning(origin) => {
+                let file = create_new(&path)?;
+                open_clone_source(&self.file(origin), &file)
+                    .and_then(|_| file.set_len(bytes))
+                    .map_err(failed("create", &path))?;
+                return Ok(path);
+            }
+        };
         let allocation = ALLOCATION.lock().unwrap_or_else(PoisonError::into_inner);
         check_room(self.name, self.usage()?.free, bytes)?;
         let file = create_new(&path)?;
         file_system_kind::set_copy_on_write(&file, false).map_err(failed("create", &path))?;
-        let source = match contents {
-            Contents::CopyOf { disk, bytes } => Some((Path::new(&disk.path), bytes)),
-            Contents::Blank => None,
-        };
         let is_cloned = source.is_some_and(|(source, bytes)| {
             File::open(source).and_then(|source| reflink::clone(&source, &file, bytes)).is_ok()
         });
@@ -274,11 +281,10 @@ impl DirectoryPool<'_> {
         if !self.exists(new)? {
             self.remove(new)?;
             let (source, partial) = (self.file(of), self.partial_file(new));
-            let origin = File::open(&source).map_err(failed("open", &source))?;
             let file = create_new(&partial)?;
-            // Btrfs clones only between two files that are both overwritten in place, or both not.
-            let matched = file_system_kind::set_copy_on_write(&file, file_system_kind::is_copy_on_write(&origin));
-            let cloned = matched.and_then(|()| reflink::clone(&origin, &file, 0)).map_err(failed("clone", &source));
+            let cloned = open_clone_source(&source, &file)
+                .and_then(|origin| reflink::clone(&origin, &file, 0))
+                .map_err(failed("clone", &source));
             cloned.and_then(|()| sync(&partial)).inspect_err(|_| drop(self.remove(new)))?;
             fs::rename(&partial, self.file(new)).map_err(failed("rename", &partial))?;
         }
@@ -348,6 +354,14 @@ fn is_locked(path: &Path) -> bool {
 
 fn create_new(path: &Path) -> Result<File, String> {
     File::options().write(true).create_new(true).mode(0o600).open(path).map_err(failed("create", path))
+}
+
+/// Opens `source`, and prepares the empty file `target` for sharing its extents.
+fn open_clone_source(source: &Path, target: &File) -> io::Result<File> {
+    let source = File::open(source)?;
+    // Btrfs clones only between two files that are both overwritten in place, or both not.
+    file_system_kind::set_copy_on_write(target, file_system_kind::is_copy_on_write(&source))?;
+    Ok(source)
 }
 
 /// Allocates the bytes from `start` to `end`, and only then sets the file's length to `end`. The length therefore never

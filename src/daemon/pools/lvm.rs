@@ -146,8 +146,8 @@ impl LvmPool<'_> {
             Contents::CopyOf { disk, bytes } => {
                 copy::copy(Path::new(&disk.path), &device, bytes, reads_zeroes, progress)?
             }
-            Contents::Blank if reads_zeroes => {}
-            Contents::Blank => zero(&device, 0, HEAD_BYTES.min(bytes))?,
+            Contents::Blank | Contents::ForCloning(_) if reads_zeroes => {}
+            Contents::Blank | Contents::ForCloning(_) => zero(&device, 0, HEAD_BYTES.min(bytes))?,
         }
         Ok(device)
     }

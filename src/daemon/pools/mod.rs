@@ -51,6 +51,8 @@ pub(super) struct PoolStorage {
 pub(super) enum Contents<'a> {
     /// No data. The disk reads as zeroes if [`PoolUsage::reads_zeroes`] is set.
     Blank,
+    /// No data, and in a directory no space either: the caller clones ranges of this disk of the same pool into it.
+    ForCloning(&'a Disk),
     /// The first `bytes` of another disk, which may be in any pool or adopted.
     CopyOf { disk: &'a Disk, bytes: u64 },
 }
@@ -174,7 +176,7 @@ impl PoolStorage {
     }
 
     /// Takes an immediate snapshot of the disk `of`, and returns its path. The pool must have fast snapshots. Call
-    /// [`PoolStorage::activate`] before opening the snapshot.
+    /// [`PoolStorage::activate`] before opening the snapshot. In a directory, writes to `of` can wait for seconds.
     pub(super) fn snapshot(&self, of: &Disk, new: &Disk) -> Result<String, String> {
         self.backend_owning(of)?;
         on_backend!(self.backend_owning(new)?, pool => pool.snapshot(of, new))

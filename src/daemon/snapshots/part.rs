@@ -1,7 +1,7 @@
 //! Builds this node's part of a snapshot.
 //!
 //! ```text
-//!   Prepare ─▶ flush the disk, or allocate the copy ─▶ Capture ─▶ fast snapshot, or copy ─▶ Taken ─▶ record the result
+//!   Prepare ─▶ flush the disk, or allocate the copy ─▶ Capture ─▶ thin snapshot, clone or copy ─▶ Taken ─▶ record it
 //! ```
 //!
 //! Invariant: the part is marked busy before the catalog is read, and until nothing can touch its disk any more. A
@@ -170,16 +170,18 @@ impl PartTask {
         let pool = self.pool.clone();
         let usage = blocking(move || pool.usage()).await?;
         if !usage.has_fast_snapshots || self.origin.pool != self.disk.pool {
-            return self.copy(calls, copied, usage.reads_zeroes).await;
+            return self.copy(calls, copied, usage.reads_zeroes, false).await;
         }
         check_room_for_fast_snapshot(&self.origin, &usage).await?;
-        self.wait_for_capture(calls).await?;
-        let (pool, origin, disk) = (self.pool.clone(), self.origin.clone(), self.disk.clone());
-        let path = blocking(move || pool.snapshot(&origin, &disk)).await?;
-        // Writes or another snapshot may have taken the room since the check. Measuring is slow, so writes resume first.
-        calls.reply(Ok(()));
+        if usage.is_thin {
+            self.wait_for_capture(calls).await?;
+            let (pool, origin, disk) = (self.pool.clone(), self.origin.clone(), self.disk.clone());
+            return blocking(move || pool.snapshot(&origin, &disk)).await;
+        }
+        let path = self.copy(calls, copied, usage.reads_zeroes, true).await?;
+        // Writes or another snapshot may have taken the room since the check.
         let pool = self.pool.clone();
-        if !usage.is_thin && blocking(move || pool.usage()).await?.free == 0 {
+        if blocking(move || pool.usage()).await?.free == 0 {
             let name = self.disk.pool.as_deref().unwrap_or_default();
             return Err(format!("the snapshot would leave pool {name} no room to overwrite its volumes"));
         }
@@ -187,19 +189,27 @@ impl PartTask {
     }
 
     /// Builds a blank disk on another thread, and has the resource fill it before the pool finishes it.
-    async fn copy(&self, calls: &mut Calls, progress: Arc<AtomicU64>, is_zeroed: bool) -> Result<String, String> {
+    async fn copy(
+        &self,
+        calls: &mut Calls,
+        progress: Arc<AtomicU64>,
+        is_zeroed: bool,
+        may_clone: bool,
+    ) -> Result<String, String> {
         let (allocated, partial) = oneshot::channel::<PathBuf>();
         let (filled, result) = std::sync::mpsc::channel::<Result<(), String>>();
         let (pool, disk, bytes) = (self.pool.clone(), self.disk.clone(), self.bytes.next_multiple_of(DISK_UNIT_BYTES));
+        let origin = self.origin.clone();
         let built = blocking(move || {
+            let contents = if may_clone { Contents::ForCloning(&origin) } else { Contents::Blank };
             let mut allocated = Some(allocated);
-            pool.build(&disk, bytes, Contents::Blank, &|_| true, &mut |path| {
+            pool.build(&disk, bytes, contents, &|_| true, &mut |path| {
                 let _ = allocated.take().map(|sender| sender.send(path.to_owned()));
                 result.recv().unwrap_or_else(|_| Err(CANCELLED.into()))
             })
         });
         let Ok(path) = partial.await else { return built.await.and(Err(CANCELLED.into())) };
-        let target = CopyTarget { id: self.disk.id.0, path, bytes: self.bytes, is_zeroed, progress };
+        let target = CopyTarget { id: self.disk.id.0, path, bytes: self.bytes, is_zeroed, may_clone, progress };
         let outcome = self.fill(calls, target).await;
         // Writes stay paused until the reply, and removing the partial disk takes time.
         calls.reply(outcome.clone());
