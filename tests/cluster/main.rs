@@ -9,6 +9,7 @@
 //! Each test ends by checking the same invariants ([`lab::Lab::end`]): no acknowledged write is lost, no two nodes
 //! served at the same time, both disks are identical, and the volume is served again.
 
+mod activity_log;
 mod agent_output;
 mod agents;
 mod alerts;
