@@ -170,6 +170,14 @@ pub enum Mutant {
     RetransmitOverwrittenData = 160,
     /// A restarted daemon continues a tenure although another node has held the grant meanwhile.
     ContinueTenureAfterOtherHolder = 161,
+    /// A Primary keeps a disk that is hung or slow while the other copies are fast.
+    KeepFaultyPrimaryDisk = 170,
+    /// A stalled disk is detached although no other copy could serve.
+    DetachNeededDisk = 171,
+    /// A hung disk is unlocked while it can still perform old writes.
+    UnlockDiskWithAbandonedWrites = 172,
+    /// A managed volume stays Failed until its hung disk has completed all requests.
+    WaitForHungDisk = 173,
     /// A mirrored write pins no extent on the copy.
     CopySkipsActivityLog = 201,
     /// A copy does not mark a retired write for the copies that lack it.

@@ -17,7 +17,7 @@ impl Resource {
         let volume = VolumeIndex(volume);
         let of_peer = |peer| [self.refused_peer_attach(volume, peer), self.stalled_exchange(now, volume, peer)];
         let port = self.nbd_port_mismatch().filter(|_| volume == VolumeIndex::FIRST);
-        self.peers.indices().flat_map(of_peer).chain([port]).flatten().collect()
+        self.peers.indices().flat_map(of_peer).chain([port, self.stalled_disk(now, volume)]).flatten().collect()
     }
 
     fn refused_peer_attach(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Explanation> {

@@ -16,7 +16,7 @@ use crate::control::refusal::StateRefusal;
 use crate::metadata::activity_record::initialised_block;
 use crate::metadata::flags::{DeviceFlags, PeerFlags};
 use crate::model::state::{DiskState, Role};
-use crate::replica::action::{Action, Area, DiskOperation};
+use crate::replica::action::{Area, DiskOperation};
 use crate::replica::admin::refusal::Refusal;
 
 /// The stage of a clean close.
@@ -67,7 +67,7 @@ impl Backing {
         cx.disk.checkpoints.lose();
         self.write_back_at = None;
         self.measured = None;
-        cx.out.actions.push(Action::ReleaseDisk { volume: cx.disk.volume.0 });
+        self.close_if_unused(cx);
         waiters
     }
 }

@@ -41,6 +41,7 @@ mod node_ids;
 mod owner;
 pub(super) mod resize;
 pub(super) mod slots;
+pub(super) mod stall;
 pub(super) mod state;
 pub(crate) mod store;
 mod superblock;

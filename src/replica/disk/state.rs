@@ -3,6 +3,7 @@
 use super::attach::Attach;
 use super::log_tuning::LogTuning;
 use super::resize::ResizeState;
+use super::stall::StallClock;
 use crate::model::state::DiskState;
 use crate::model::time::{Instant, earlier};
 use crate::replica::event::DeviceFacts;
@@ -23,6 +24,11 @@ pub(in crate::replica) struct Backing {
     /// The next attach may take over a disk that carries the peer's node id (`node_ids`).
     pub(super) may_swap_node_ids: bool,
     pub(super) detach_reason: Option<String>,
+    pub(in crate::replica) stall: StallClock,
+    /// The operations that are still in flight on a disk that the volume has given up.
+    pub(super) abandoned: usize,
+    /// True from the detach of a hung or slow disk until the engine has scheduled its attach.
+    pub(super) may_return: bool,
 }
 
 impl Backing {
@@ -38,6 +44,9 @@ impl Backing {
             incarnations: 0,
             may_swap_node_ids: false,
             detach_reason: None,
+            stall: StallClock::default(),
+            abandoned: 0,
+            may_return: false,
         }
     }
 
@@ -50,9 +59,9 @@ impl Backing {
         self.metadata_disk_state
     }
 
-    /// The time of the next periodic write of dirty bitmap pages, or of the next tick of the activity log.
+    /// The time of the next periodic write of dirty bitmap pages, tick of the activity log, or check for a stall.
     pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
-        earlier(self.write_back_at, self.log_tuning.next_deadline())
+        earlier(earlier(self.write_back_at, self.log_tuning.next_deadline()), self.stall.next_check())
     }
 
     /// Why the state machine itself dropped the last disk. The engine knows only of I/O errors and commands.

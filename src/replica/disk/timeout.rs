@@ -2,8 +2,9 @@
 //! --force`).
 //!
 //! An operation that times out fails, and so does the disk, regardless of `on-io-error`. Applications continue on the
-//! peer's replica. The operation cannot be cancelled and may still reach the disk. The disk therefore stays Failed and
-//! the buffers stay allocated until it completes, and its result is ignored.
+//! peer's replica. The operation cannot be cancelled and may still reach the disk. Until it completes, its buffer stays
+//! allocated and the disk stays open and locked, so that it cannot overwrite newer data. Its result is ignored. An
+//! unmanaged volume is Failed meanwhile. A managed one is Diskless at once, so that no command waits for the disk.
 //!
 //! `state::detach` handles the consequences of losing a disk.
 
@@ -12,8 +13,9 @@ use std::time::Duration;
 use super::context::Context;
 use super::io::{Pending, Ticketed};
 use super::state::Backing;
+use crate::model::mutants::Mutant;
 use crate::model::time::Instant;
-use crate::replica::action::LogLevel;
+use crate::replica::action::{Action, LogLevel};
 use crate::replica::event::DiskError;
 use crate::replica::index::VolumeIndex;
 
@@ -39,7 +41,55 @@ pub(in crate::replica) fn abandoned(reason: &str) -> DiskError {
     DiskError { operation: "operation", offset: 0, bytes: 0, reason: reason.to_owned() }
 }
 
+/// Why a disk is detached although it has reported no error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum DiskFault {
+    Hung,
+    Slow,
+}
+
 impl Backing {
+    /// Logs the fault, and records it as the reason for the detach.
+    pub(in crate::replica) fn report_fault(&mut self, cx: &mut Context<'_>, fault: DiskFault, may_return: bool) {
+        let number = cx.facts.number;
+        let reason = match fault {
+            DiskFault::Hung => "the disk does not complete its requests",
+            DiskFault::Slow => "the disk is much slower than those of the other copies",
+        };
+        cx.out.log(LogLevel::Error, format!("volume {number} gives up its disk: {reason}"));
+        (self.detach_reason, self.may_return) = (Some(reason.to_owned()), may_return);
+    }
+
+    pub(in crate::replica) fn may_return(&self) -> bool {
+        self.may_return
+    }
+
+    pub(in crate::replica) fn take_may_return(&mut self) -> bool {
+        std::mem::take(&mut self.may_return)
+    }
+
+    /// Takes over the volume's operations in flight, which must all be abandoned, so that it can become Diskless.
+    pub(in crate::replica) fn keep_abandoned_requests(&mut self, cx: &mut Context<'_>) {
+        self.abandoned += std::mem::take(cx.disk.in_flight);
+    }
+
+    #[inline]
+    pub(in crate::replica) fn has_abandoned_requests(&self) -> bool {
+        self.abandoned > 0
+    }
+
+    pub(in crate::replica) fn on_abandoned_request_ended(&mut self, cx: &mut Context<'_>) {
+        self.abandoned -= 1;
+        self.close_if_unused(cx);
+    }
+
+    /// Has the engine close and unlock the disk, unless an abandoned operation can still change it.
+    pub(super) fn close_if_unused(&self, cx: &mut Context<'_>) {
+        if self.abandoned == 0 || Mutant::UnlockDiskWithAbandonedWrites.active() {
+            cx.out.actions.push(Action::ReleaseDisk { volume: cx.disk.volume.0 });
+        }
+    }
+
     /// Logs that the disk has exceeded `disk-timeout`, and records that as the reason for the detach.
     pub(in crate::replica) fn report_timeout(&mut self, cx: &mut Context<'_>) {
         let (number, limit) = (cx.facts.number, cx.disk.settings.disk_timeout);

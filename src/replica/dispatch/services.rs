@@ -94,6 +94,10 @@ impl Resource {
     pub(in crate::replica) fn on_disk(&mut self, ticket: Ticket, result: Result<Bytes, DiskError>) {
         let pending = self.pending.remove(ticket).pending;
         let volume = self.volume_of_pending(&pending);
+        if matches!(pending, Pending::Abandoned(_)) && self.volumes[volume].backing.has_abandoned_requests() {
+            return self.with_backing(volume, |backing, cx| backing.on_abandoned_request_ended(cx));
+        }
+        self.volumes[volume].backing.stall.on_completion(self.out.now);
         self.local_disk(volume).complete(result.is_err());
         self.complete_disk_operation(pending, result);
         self.release_if_drained(volume);

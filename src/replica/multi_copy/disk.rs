@@ -76,6 +76,23 @@ impl Resource {
         }
     }
 
+    /// Whether the view has the local copy in the in-sync set. `None` without a view.
+    pub(in crate::replica) fn is_listed_in_sync(&self) -> Option<bool> {
+        self.copies.view.as_ref().map(|_| self.copies.members.counted.contains(self.settings.node_id))
+    }
+
+    /// True if the online members of the in-sync set on other nodes are too few to serve.
+    pub(in crate::replica) fn do_other_copies_lack_minimum(&self) -> bool {
+        self.copies.view.as_ref().is_some_and(|view| {
+            let others = view.counted.difference(&view.offline).filter(|node| **node != self.settings.node_name);
+            others.count() < view.set.minimum(view.set.site)
+        })
+    }
+
+    pub(in crate::replica) fn has_multi_copy_promotion(&self) -> bool {
+        self.copies.promotion.is_some()
+    }
+
     /// How the generation on the local disk relates to the grant record. `None` without a disk or a view.
     pub(super) fn classify_own(&self, volume: VolumeIndex) -> Option<DiskMatch> {
         let (number, generation) = (self.volumes[volume].settings.number.0, self.own_generation(volume)?);

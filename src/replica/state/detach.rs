@@ -4,6 +4,7 @@
 //! clean close, and `disk::error` has the `on-io-error` policy.
 
 use crate::control::refusal::ConfigurationRefusal;
+use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::time::Instant;
 use crate::replica::Resource;
@@ -105,7 +106,9 @@ impl Resource {
 
     fn apply_error_policy(&mut self, volume: VolumeIndex, error: &DiskError, attempt: Attempt) {
         let number = self.volumes[volume].settings.number;
-        self.log(LogLevel::Error, format!("volume {number}: local {error}"));
+        if !self.volumes[volume].backing.may_return() {
+            self.log(LogLevel::Error, format!("volume {number}: local {error}"));
+        }
         if self.is_multi_copy() {
             return self.apply_multi_copy_error_policy(volume, attempt);
         }
@@ -149,8 +152,9 @@ impl Resource {
         operation.deadline(|pending| self.volumes[self.volume_of_pending(pending)].settings.disk_timeout)
     }
 
-    /// Fails every disk with an operation that has exceeded `disk-timeout`.
+    /// Fails every disk with an operation that has exceeded `disk-timeout`, or that is hung or slow without that option.
     pub(in crate::replica) fn fail_timed_out_disks(&mut self) {
+        self.detach_faulty_disks();
         if self.disk_deadline().is_none_or(|at| at > self.out.now) {
             return;
         }
@@ -169,6 +173,20 @@ impl Resource {
     /// Fails the disk and every operation in flight on it, without waiting for their completions.
     pub(in crate::replica) fn abandon_operations(&mut self, volume: VolumeIndex, reason: &str) {
         self.fail_disk(volume);
+        self.fail_operations(volume, reason);
+        if !self.lease.gate().is_managed() || Mutant::WaitForHungDisk.active() {
+            return;
+        }
+        // A failure can start further metadata writes.
+        while self.fail_operations(volume, reason) {}
+        if self.volumes[volume].disk_state == DiskState::Failed {
+            self.with_backing(volume, Backing::keep_abandoned_requests);
+            self.release_disk(volume);
+        }
+    }
+
+    /// Fails the operations in flight that are not abandoned yet. Returns false if there were none.
+    fn fail_operations(&mut self, volume: VolumeIndex, reason: &str) -> bool {
         for ticket in self.volumes[volume].snapshots.take_held() {
             // These operations were never issued to the disk.
             self.on_disk(ticket, Err(timeout::abandoned(reason)));
@@ -176,10 +194,11 @@ impl Resource {
         let open =
             self.pending.iter().filter(|(_, it)| self.volume_of_pending(&it.pending) == volume && !it.is_abandoned());
         let tickets: Vec<_> = open.map(|(ticket, _)| ticket).collect();
-        for ticket in tickets {
+        for &ticket in &tickets {
             let pending = self.pending[ticket].abandon(volume);
             self.complete_disk_operation(pending, Err(timeout::abandoned(reason)));
         }
+        !tickets.is_empty()
     }
 }
 
@@ -217,7 +236,9 @@ impl Resource {
         let unconfirmed: Vec<PeerIndex> = self.peers.indices().filter(has_open_epoch).collect();
         unconfirmed.iter().for_each(|peer| self.peers[*peer].receiver.withhold_acks(true));
         if is_new {
-            if self.volumes[volume].settings.on_io_error == OnIoError::CallHandler {
+            // The handler often halts the node, which a disk without an I/O error does not justify.
+            let state = &self.volumes[volume];
+            if state.settings.on_io_error == OnIoError::CallHandler && !state.backing.may_return() {
                 self.run_handler(Handler::LocalIoError, Some(volume), None);
             }
             self.set_disk_state(volume, DiskState::Failed);

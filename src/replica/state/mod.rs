@@ -14,6 +14,7 @@ pub(super) mod disk_record;
 mod effects;
 mod fencing;
 mod generations;
+mod hung_disk;
 pub(super) mod known_generations;
 mod last_disks;
 mod managed_invalidate;

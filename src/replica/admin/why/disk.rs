@@ -38,7 +38,7 @@ pub(super) fn disk(
                 "volume {number} has no disk here: {}",
                 volume.reason.as_deref().unwrap_or("it was not attached since the resource came up")
             ),
-            "a diskless node uses the peer's disk; a failed disk is not reattached automatically, and a disk \
+            "a diskless node uses the peer's disk; a disk with I/O errors is not reattached automatically, and a disk \
              without metadata cannot be attached",
             causes::remedy_for_attach(name, volume).unwrap_or_else(|| {
                 format!("shimai attach {target}    (for a new disk, first: shimai create-md {target})")

@@ -91,7 +91,7 @@ impl Backing {
         command: CommandId,
         facts: DeviceFacts,
     ) -> bool {
-        let refusal = if cx.disk.state != DiskState::Diskless || self.is_attaching() {
+        let refusal = if cx.disk.state != DiskState::Diskless || self.is_attaching() || self.has_abandoned_requests() {
             let message = format!("volume {} already has a disk", cx.facts.number);
             Refusal::configuration(ConfigurationRefusal::AlreadyAttached, message)
         } else if Search::new(cx.disk.settings.placement, facts).next_offset().is_none() {
@@ -107,7 +107,8 @@ impl Backing {
 
     /// Starts an attach that `admit_attach` has accepted.
     pub(in crate::replica) fn begin_attach(&mut self, cx: &mut Context<'_>, command: CommandId, facts: DeviceFacts) {
-        self.detach_reason = None;
+        (self.detach_reason, self.may_return) = (None, false);
+        self.stall.on_check(cx.out.now, cx.out.automatic.disk_timeout);
         self.measured = Some(facts);
         self.resize.limit = cx.disk.settings.size_sectors;
         let search = Search::new(cx.disk.settings.placement, facts);

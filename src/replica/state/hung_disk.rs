@@ -1,0 +1,124 @@
+//! Detaches the hung or slow disk of a managed volume that has no `disk-timeout`.
+//!
+//! A Primary's disk is judged by comparison with the other copies (`progress`), and any other by `disk::stall`. The
+//! engine attaches the disk again when it has recovered.
+
+use std::time::Duration;
+
+use crate::model::copies::CopyFault;
+use crate::model::mutants::Mutant;
+use crate::model::state::{DiskState, Role};
+use crate::model::time::Instant;
+use crate::replica::Resource;
+use crate::replica::admin::why::Explanation;
+use crate::replica::disk::stall::DiskUse;
+use crate::replica::disk::timeout::DiskFault;
+use crate::replica::index::VolumeIndex;
+
+/// The stall from which `status` and `why` mention it.
+const REPORTED_STALL: Duration = Duration::from_secs(3);
+
+impl Resource {
+    /// Detaches each disk that is hung or slow, and may be given up. Called at each timer event.
+    pub(super) fn detach_faulty_disks(&mut self) {
+        // The comparison does not name the volume, and a copy leaves the in-sync set as a whole.
+        let compared = self.own_disk_fault().filter(|_| !Mutant::KeepFaultyPrimaryDisk.active());
+        let compared = compared.filter(|_| self.are_disks_up_to_date() && !self.is_own_copy_needed());
+        for volume in self.volumes.indices() {
+            let state = &mut self.volumes[volume];
+            state.backing.stall.on_check(self.out.now, self.out.automatic.disk_timeout && state.in_flight > 0);
+            let fault = match compared {
+                _ if !self.out.automatic.disk_timeout => continue,
+                Some(CopyFault::DiskSlow) => DiskFault::Slow,
+                Some(_) => DiskFault::Hung,
+                None if self.exceeds_stall_limit(volume) => DiskFault::Hung,
+                None => continue,
+            };
+            // A disk that has failed, or that a command removes, is not to return by itself.
+            let may_return = self.volumes[volume].disk_state != DiskState::Failed && !self.commands.detaches(volume);
+            self.with_backing(volume, |backing, cx| backing.report_fault(cx, fault, may_return));
+            self.abandon_operations(volume, "the disk timed out");
+        }
+    }
+
+    fn exceeds_stall_limit(&self, volume: VolumeIndex) -> bool {
+        let limit = self.disk_use(volume).stall_limit(self.is_own_copy_needed());
+        limit.is_some_and(|limit| self.disk_stall(self.out.now, volume.0) >= limit)
+    }
+
+    fn disk_use(&self, volume: VolumeIndex) -> DiskUse {
+        let (commands, state) = (&self.commands, self.volumes[volume].disk_state);
+        let is_demoting = commands.demotion.is_some() || !commands.demoted.is_empty();
+        let is_promoting =
+            commands.promotion.is_some() || self.has_multi_copy_promotion() || !commands.awaiting_drain.is_empty();
+        if is_demoting || self.going_down || state == DiskState::Failed || commands.detaches(volume) {
+            DiskUse::Leaving
+        } else if is_promoting || state == DiskState::Attaching || self.own_membership() == Some(false) {
+            DiskUse::Joining
+        } else {
+            DiskUse::Serving
+        }
+    }
+
+    /// Whether the local copy is in the in-sync set. `None` until the cluster manager has reported that.
+    fn own_membership(&self) -> Option<bool> {
+        match self.lease.gate() {
+            _ if self.is_multi_copy() => self.is_listed_in_sync(),
+            gate if self.role == Role::Primary => gate.tenure().map(|_| gate.counts_own()),
+            _ => self.lease.is_in_sync_set(),
+        }
+    }
+
+    /// True if the volume is known to be unable to serve without the local copy.
+    pub(crate) fn is_own_copy_needed(&self) -> bool {
+        if self.is_multi_copy() {
+            return self.do_other_copies_lack_minimum();
+        }
+        let has_other = self.sole_peer().is_some_and(|peer| match self.role {
+            Role::Primary => self.lease.gate().counts(peer) && !self.lease.is_peer_loss_reported(peer),
+            _ => self.lease.are_both_in_sync(peer),
+        });
+        self.own_membership() == Some(true) && !has_other
+    }
+
+    /// How long the local disk of a volume has had requests, and has completed none.
+    pub(crate) fn disk_stall(&self, now: Instant, volume: usize) -> Duration {
+        let volume = VolumeIndex(volume);
+        let running = self.pending.iter().map(|(_, it)| it).filter(|it| !it.is_abandoned());
+        let oldest = running.filter(|it| self.volume_of_pending(&it.pending) == volume).filter_map(|it| it.since).min();
+        self.volumes[volume].backing.stall.stall(now, oldest)
+    }
+
+    /// True if a hung or slow disk is detached, and attached again, without an operator.
+    pub(crate) fn detects_faulty_disks(&self) -> bool {
+        self.out.automatic.disk_timeout
+    }
+
+    /// Returns true, once, after a disk was detached that is to be attached again when it recovers.
+    pub(crate) fn take_disk_to_reattach(&mut self, volume: usize) -> bool {
+        self.volumes[VolumeIndex(volume)].backing.take_may_return()
+    }
+
+    /// True if a volume is Diskless while its former disk still has requests.
+    pub(crate) fn has_abandoned_requests(&self, volume: usize) -> bool {
+        self.volumes[VolumeIndex(volume)].backing.has_abandoned_requests()
+    }
+
+    /// The warning about an attached disk that completes no requests.
+    pub(in crate::replica) fn stalled_disk(&self, now: Instant, volume: VolumeIndex) -> Option<Explanation> {
+        let stall = Some(self.disk_stall(now, volume.0)).filter(|stall| *stall >= REPORTED_STALL)?;
+        let (number, seconds) = (self.volumes[volume].settings.number, stall.as_secs());
+        let rule = if !self.detects_faulty_disks() {
+            "a disk that does not respond is detached after disk-timeout, unless that is 0; check the kernel log"
+        } else if self.is_own_copy_needed() {
+            "the disk stays attached, because too few other copies are in sync; check the kernel log"
+        } else {
+            "a hung disk is detached when the other copies are much faster; check the kernel log"
+        };
+        Some(Explanation {
+            fact: format!("the disk of volume {number} has completed no request for {seconds} s"),
+            rule: rule.into(),
+            command: None,
+        })
+    }
+}
