@@ -523,10 +523,10 @@ impl ResourceHandle {
         self.thread.take().is_none_or(|thread| thread.join().is_ok())
     }
 
-    /// Whether the thread has ended.
+    /// Whether the thread has ended, or only waits for the requests that it has left on a hung disk.
     #[must_use]
     pub fn is_finished(&self) -> bool {
-        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
+        self.mailbox.is_closed.load(Ordering::SeqCst) || self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
     fn next_id(&self) -> CommandId {
@@ -536,9 +536,9 @@ impl ResourceHandle {
 
 impl Drop for ResourceHandle {
     fn drop(&mut self) {
-        if let Some(thread) = self.thread.take() {
-            let _ = self.mailbox.try_send(Control::StopNow);
-            let _ = thread.join();
+        let _ = self.mailbox.try_send(Control::StopNow);
+        while !self.is_finished() {
+            clock::pause(MAILBOX_RETRY_INTERVAL);
         }
     }
 }
@@ -574,8 +574,11 @@ fn run(
     if let Err(error) = resource.run() {
         tracing::error!(%error, "the resource's thread is exiting");
     }
-    drop(resource);
+    let abandoned = resource.finish();
     drop(close_on_drop);
+    if let Some(abandoned) = abandoned {
+        abandoned.wait();
+    }
 }
 
 #[cfg(test)]

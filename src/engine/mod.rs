@@ -46,6 +46,7 @@ mod tls_session;
 mod ublk;
 
 pub use crate::replica::settings::PEERS_MAX;
+pub(crate) use disk::abandoned::has_abandoned_requests;
 pub(crate) use disk::pool_file;
 pub(crate) use disk::snapshot_copy::CopyTarget;
 pub use disk::snapshot_store::SnapshotHeader;

@@ -18,6 +18,7 @@ mod attach;
 mod checkpoints;
 mod copies;
 mod differences;
+mod faulty_disks;
 mod observer;
 mod resume;
 mod shared_port;
@@ -112,6 +113,7 @@ pub(super) struct ResourceLoop {
     opening: Vec<Option<CommandId>>,
     /// Why each diskless volume has no disk, for the status.
     reasons: DiskReasons,
+    recoveries: Vec<faulty_disks::DiskRecovery>,
     stopping: StopPhase,
     /// The facts most recently reported to the cluster manager.
     pub(super) reported_facts: Option<TenureFacts>,
@@ -187,6 +189,7 @@ impl ResourceLoop {
             adjusting: BTreeMap::new(),
             opening: vec![None; volumes],
             reasons: DiskReasons::new(volumes),
+            recoveries: vec![faulty_disks::DiskRecovery::default(); volumes],
             stopping: StopPhase::Running,
             reported_facts: None,
             blocks_resync: vec![false; volumes],
@@ -248,6 +251,7 @@ impl ResourceLoop {
                 self.copy_inline(&mut completions)?;
             }
             self.advance_block_status();
+            self.service_faulty_disks();
             self.service_images();
             self.service_volume_snapshots();
             self.update_resync_order();
@@ -546,7 +550,8 @@ impl ResourceLoop {
         let quiet = self.ring.has_quiet_sends().then(|| self.now + QUIET_CHECK_INTERVAL);
         let own = [quiet, self.snapshot_expires_at, trim, self.images.as_ref().map(Images::deadline)];
         let parts = [of_replica, self.links.next_deadline(), self.nbd.next_deadline()];
-        let deadlines = own.into_iter().chain(parts).chain([self.volume_snapshots.deadline()]);
+        let deadlines =
+            own.into_iter().chain(parts).chain([self.volume_snapshots.deadline(), self.faulty_disk_deadline()]);
         let timeout = self.alarm.wait_timeout(self.now, deadlines.flatten().min(), &mut self.ring);
         if self.disks.has_released_descriptors() {
             Some(timeout.map_or(HOUSEKEEPING_INTERVAL, |timeout| timeout.min(HOUSEKEEPING_INTERVAL)))
@@ -681,7 +686,7 @@ impl ResourceLoop {
             (StopPhase::Clients(_) | StopPhase::Replica(_), _) => {}
         }
         if let Command::Detach { volume, .. } = &command
-            && self.cancel_opening(*volume)
+            && (self.cancel_reattach(*volume) || self.cancel_opening(*volume))
         {
             return callback(Ok(()));
         }
@@ -773,7 +778,9 @@ impl ResourceLoop {
                 self.events.push_back(Event::Command { id: CommandId::OF_THE_LOOP, command: Command::Down });
                 StopPhase::Replica(callbacks)
             }
-            StopPhase::Sockets(callbacks) if self.links.is_idle() && self.disks.is_idle() => {
+            StopPhase::Sockets(callbacks)
+                if self.links.is_idle() && (self.disks.is_idle() || self.has_abandoned_requests()) =>
+            {
                 callbacks.into_iter().for_each(|callback| callback(Ok(())));
                 StopPhase::Now
             }

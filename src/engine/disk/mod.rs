@@ -1,5 +1,6 @@
 //! A volume's local storage: backing stores, disk I/O, checkpoint images, undo snapshots and records in the state directory.
 
+pub(crate) mod abandoned;
 pub(super) mod backing;
 pub(super) mod checkpoint_image;
 pub(super) mod copy_before_write;
@@ -8,6 +9,7 @@ pub(super) mod generations_file;
 pub(super) mod local;
 pub(super) mod owner_record;
 pub(crate) mod pool_file;
+pub(super) mod reattach;
 pub(super) mod size_record;
 pub(super) mod snapshot_copy;
 pub(super) mod snapshot_store;

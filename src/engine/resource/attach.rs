@@ -4,7 +4,7 @@ use super::{ResourceLoop, StopPhase, checkpoints, stopping_refusal};
 use crate::control::refusal::ConfigurationRefusal;
 use crate::engine::disk::backing::OpenStores;
 use crate::engine::disk::diskless_reasons::DiskCommand;
-use crate::engine::disk::size_record;
+use crate::engine::disk::{reattach, size_record};
 use crate::engine::handle::{Control, ReplyCallback};
 use crate::io::block_file::Punted;
 use crate::model::ids::CommandId;
@@ -32,20 +32,27 @@ impl ResourceLoop {
             let code = ConfigurationRefusal::AlreadyAttached;
             return callback(Err(refuse(code, format!("{}: {how}", paths.data.display()))));
         }
+        let tests_speed = match self.admit_opening(id, volume) {
+            Ok(tests_speed) => tests_speed,
+            Err(refusal) => return callback(Err(refusal)),
+        };
         let (direct, timeout, mailbox) = (self.spec.direct, self.spec.lock_patience, self.mailbox.clone());
         let minor = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.minor);
         let kept = self.spec.state_dir.as_ref().map(|directory| size_record::file(directory, minor));
         let checkpoints = self.checkpoints_file(volume);
         let inspect = self.store_inspector(volume, force);
         let helper = std::thread::Builder::new().name("attach".to_owned()).spawn(move || {
-            let opened = OpenStores::open(&paths, direct, timeout).map(|opened| {
+            let opened = OpenStores::open(&paths, direct, timeout).and_then(|opened| {
+                if tests_speed {
+                    reattach::test_speed(&opened)?;
+                }
                 let remembered = kept.and_then(|kept| size_record::read(&kept, &paths.data));
-                Box::new(OpenStores {
+                Ok(Box::new(OpenStores {
                     recorded_sizes: remembered,
                     inspected: Some(Box::new(inspect(&opened))),
                     checkpoints: checkpoints.as_deref().and_then(checkpoints::take_saved),
                     ..opened
-                })
+                }))
             });
             // If the resource has stopped in the meantime, the message is dropped, which closes the stores.
             mailbox.send_blocking(Control::Opened { id, volume, opened });
@@ -69,6 +76,7 @@ impl ResourceLoop {
             Some(id) if self.callbacks.contains_key(&id) => Some("is being opened for a pending attach"),
             Some(_) => Some("is still being opened for an attach that was cancelled"),
             None if !self.disks.has(volume) => None,
+            None if self.resource.has_abandoned_requests(volume) => Some("the disk does not complete its requests"),
             None => match self.resource.volume_facts(volume).disk {
                 DiskState::Failed => Some("is being detached"),
                 DiskState::Diskless | DiskState::Attaching => Some("is being attached"),
@@ -96,8 +104,10 @@ impl ResourceLoop {
             Ok(_) if !is_wanted => drop(self.callbacks.remove(&id)),
             Ok(mut opened) => {
                 self.events.push_back(Event::CheckpointsFound { volume, kept: opened.checkpoints.take() });
-                if !self.spec.settings.volumes[volume].disk_timeout.is_zero() {
-                    // The loop cannot enforce `disk-timeout` while it is blocked on the disk itself.
+                // `Punted::All` is a file in memory, which cannot hang.
+                let is_watched = self.resource.detects_faulty_disks() && opened.inline != Punted::All;
+                if is_watched || !self.spec.settings.volumes[volume].disk_timeout.is_zero() {
+                    // The loop cannot detect a hung disk while it is blocked on the disk itself.
                     opened.inline = Punted::None;
                 }
                 self.on_stores_opened(volume, &mut opened);

@@ -123,6 +123,7 @@ impl ResourceLoop {
             let volume = settings.number.0;
             let warning = |explanation| StoreNote { volume, is_warning: true, is_buffered: false, explanation };
             notes.extend(self.resource.warnings(self.now, index).into_iter().map(warning));
+            notes.extend(self.faulty_disk_note(index).map(warning));
             let Some(opened) = self.disks.opened(index) else { continue };
             let explain = |fact: String, rule: &str| Explanation { fact, rule: rule.to_owned(), command: None };
             if let Some(fact) = opened.watch.as_ref().and_then(StoreWatch::path_warning) {

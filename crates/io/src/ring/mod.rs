@@ -427,13 +427,13 @@ impl Ring {
         };
         self.in_flight.iter().map(|flight| Call::Cancel(key(flight).user_data())).collect()
     }
-}
 
-impl Drop for Ring {
-    fn drop(&mut self) {
+    /// Cancels all operations, and waits up to `timeout` for them to end. Returns false if some are left, as on a hung
+    /// disk. Their results are discarded, and the ring starts nothing afterwards.
+    pub fn shut_down(&mut self, timeout: Duration) -> bool {
         (self.closing, self.quiet) = (true, 0);
         let mut cancellations = self.cancellations().into_iter().peekable();
-        let deadline = crate::clock::now() + DROP_TIMEOUT;
+        let deadline = crate::clock::now() + timeout;
         while !self.in_flight.is_empty() {
             while cancellations.next_if(|call| self.push_internal(&Submission::bare(IGNORED, *call))).is_some() {}
             let left = deadline.since(crate::clock::now());
@@ -442,14 +442,22 @@ impl Drop for Ring {
             self.reap();
             self.finished.clear();
             if entered.is_err() || left.is_zero() {
-                tracing::error!(
-                    operations = self.in_flight.len(),
-                    "the kernel did not return its buffers, so they are leaked"
-                );
-                std::mem::forget(std::mem::take(&mut self.in_flight));
-                std::mem::forget(self.helper.take());
-                return;
+                break;
             }
+        }
+        self.in_flight.is_empty()
+    }
+}
+
+impl Drop for Ring {
+    fn drop(&mut self) {
+        if !self.shut_down(DROP_TIMEOUT) {
+            tracing::error!(
+                operations = self.in_flight.len(),
+                "the kernel did not return its buffers, so they are leaked"
+            );
+            std::mem::forget(std::mem::take(&mut self.in_flight));
+            std::mem::forget(self.helper.take());
         }
     }
 }

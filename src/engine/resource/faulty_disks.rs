@@ -1,0 +1,131 @@
+//! Attaches a disk again that was detached as hung or slow, and lets the resource start and stop without it.
+
+use std::time::Duration;
+
+use super::{ResourceLoop, StopPhase};
+use crate::control::refusal::ConfigurationRefusal;
+use crate::engine::disk::abandoned::{self, AbandonedRequests};
+use crate::engine::disk::reattach::ReattachSchedule;
+use crate::io::ring::Ring;
+use crate::model::ids::CommandId;
+use crate::model::state::DiskState;
+use crate::model::time::{Instant, earlier};
+use crate::replica::refusal::Refusal;
+use crate::replica::why::Explanation;
+
+/// How long opening a disk may take, beyond the wait for its lock.
+const OPEN_TIME: Duration = Duration::from_secs(2);
+
+/// The recovery state of one volume's disk.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DiskRecovery {
+    schedule: ReattachSchedule,
+    /// When the command whose stores are being opened stops waiting for them.
+    open_deadline: Option<Instant>,
+}
+
+/// The id of the loop's own attach of a volume.
+fn reattach_id(volume: usize) -> CommandId {
+    CommandId(CommandId::OF_THE_LOOP.0 - 1 - volume as u64)
+}
+
+/// With this code, the cluster manager starts the resource without the disk.
+fn hung_refusal() -> Refusal {
+    Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, "the disk does not complete its requests")
+}
+
+impl ResourceLoop {
+    /// Called after each pass of the loop.
+    pub(super) fn service_faulty_disks(&mut self) {
+        for volume in 0..self.recoveries.len() {
+            if self.resource.take_disk_to_reattach(volume) {
+                self.recoveries[volume].schedule.on_fault(self.now);
+                // The replica has the reason.
+                self.reasons.set(volume, None);
+                self.end_images("the disk was detached or shrunk");
+                self.fail_snapshot_copy("the disk was detached or shrunk");
+            }
+            let deadline = self.recoveries[volume].open_deadline.take_if(|at| *at <= self.now);
+            if let Some(id) = deadline.and(self.opening[volume]).filter(|id| self.callbacks.contains_key(id)) {
+                self.on_command_result(id, Err(hung_refusal()));
+                self.recoveries[volume].schedule.on_fault(self.now);
+            }
+            if !self.recoveries[volume].schedule.is_pending() {
+                continue;
+            }
+            if self.resource.volume_facts(volume).disk >= DiskState::Inconsistent {
+                self.recoveries[volume].schedule.on_attached(self.now);
+            } else if self.reattach_due_at(volume).is_some_and(|at| at <= self.now) {
+                self.recoveries[volume].schedule.on_attempt(self.now);
+                // The status shows a refusal, as that of any attach.
+                self.begin_attach(reattach_id(volume), volume, false, Box::new(drop));
+            }
+        }
+    }
+
+    /// The time of the next attempt. There is none before the disk has completed its old requests and is closed.
+    fn reattach_due_at(&self, volume: usize) -> Option<Instant> {
+        let schedule = Some(&self.recoveries[volume].schedule).filter(|it| it.is_pending())?;
+        let is_running = matches!(self.stopping, StopPhase::Running) && !self.reasons.is_going_down();
+        let is_free = !self.disks.has(volume) && self.opening[volume].is_none();
+        schedule.due_at(self.resource.is_own_copy_needed()).filter(|_| is_running && is_free && !self.is_paused)
+    }
+
+    pub(super) fn faulty_disk_deadline(&self) -> Option<Instant> {
+        let of_volume = |volume: usize| earlier(self.reattach_due_at(volume), self.recoveries[volume].open_deadline);
+        (0..self.recoveries.len()).filter_map(of_volume).min()
+    }
+
+    /// Prepares an attach whose stores are about to be opened. Returns whether they must pass a speed test.
+    pub(super) fn admit_opening(&mut self, id: CommandId, volume: usize) -> Result<bool, Refusal> {
+        let (is_automatic, is_own) = (self.resource.detects_faulty_disks(), id == reattach_id(volume));
+        let recovery = &mut self.recoveries[volume];
+        if self.spec.backing[volume].as_ref().is_some_and(|paths| abandoned::has_abandoned_requests(&paths.data)) {
+            if is_automatic && !recovery.schedule.is_pending() {
+                recovery.schedule.on_fault(self.now);
+            }
+            self.reasons.set(volume, Some(hung_refusal().sentence));
+            return Err(hung_refusal());
+        }
+        recovery.open_deadline = (is_automatic && !is_own).then(|| self.now + self.spec.lock_patience + OPEN_TIME);
+        Ok(is_own && !self.resource.is_own_copy_needed())
+    }
+
+    /// Keeps a disk detached at an operator's command. Returns true if the volume is Diskless and no more is to be done.
+    pub(super) fn cancel_reattach(&mut self, volume: usize) -> bool {
+        let is_done = self.recoveries.get_mut(volume).is_some_and(|it| it.schedule.cancel())
+            && self.resource.volume_facts(volume).disk == DiskState::Diskless
+            && (!self.disks.has(volume) || self.resource.has_abandoned_requests(volume));
+        if is_done {
+            self.cancel_opening(volume);
+        }
+        is_done
+    }
+
+    /// Explains what a detached disk waits for.
+    pub(super) fn faulty_disk_note(&self, volume: usize) -> Option<Explanation> {
+        let number = self.spec.settings.volumes[volume].number;
+        self.recoveries[volume].schedule.is_pending().then(|| Explanation {
+            fact: format!("the disk of volume {number} is attached again automatically when it has recovered"),
+            rule: "a hung or slow disk must complete its old requests and pass a speed test; the pause doubles with each fault"
+                .into(),
+            command: None,
+        })
+    }
+
+    pub(super) fn has_abandoned_requests(&self) -> bool {
+        (0..self.recoveries.len()).any(|volume| self.resource.has_abandoned_requests(volume))
+    }
+
+    /// Ends the loop. Returns the requests that a hung disk still has, instead of waiting for them.
+    pub(in crate::engine) fn finish(mut self) -> Option<AbandonedRequests> {
+        // Without a ring to leave in its place, dropping the loop waits for the requests.
+        let empty = self.has_abandoned_requests().then(|| Ring::new(8))?.ok()?;
+        let hung = (0..self.recoveries.len()).filter(|volume| self.resource.has_abandoned_requests(*volume));
+        let disks = hung.filter_map(|volume| Some(self.spec.backing[volume].as_ref()?.data.clone())).collect();
+        self.disks.release_all(&mut self.ring);
+        let ring = std::mem::replace(&mut self.ring, empty);
+        drop(self);
+        Some(AbandonedRequests::new(ring, disks))
+    }
+}
