@@ -14,6 +14,7 @@ mod copy;
 mod directory;
 mod lvm;
 mod lvm_report;
+mod responsiveness;
 mod risks;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ use crate::engine::offline::INITIAL_STRIPING;
 use crate::metadata::layout::Striping;
 
 pub(super) use self::commands::{SetupRequest, TOPIC as SETUP_TOPIC, perform};
+pub(super) use self::responsiveness::{HungPool, PoolCalls, RESPONSE_TIMEOUT};
 pub(super) use self::risks::{hazards, warning_line};
 pub(super) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_usage, measure, usage_on};
 

@@ -60,7 +60,9 @@ pub(in crate::daemon) async fn usage_on(manager: &Manager, node: &str, pool: &st
 /// Measures a pool on this node. It blocks.
 pub(in crate::daemon) fn measure(node: &Node, pool: &str) -> Result<PoolUsage, String> {
     let manager = node.try_manager().ok_or("the cluster manager is not running")?;
-    PoolStorage::open(node.state_dir(), manager.consensus().latest().catalog(), pool)?.usage()
+    let storage = PoolStorage::open(node.state_dir(), manager.consensus().latest().catalog(), pool)?;
+    drop(manager);
+    node.volumes.pool_calls.run(pool, clock::now(), || storage.usage()).map_err(|hung| hung.to_string())?
 }
 
 /// Returns the usage of this node's pools, at most ten seconds old. It is empty on an arbiter and outside a cluster.

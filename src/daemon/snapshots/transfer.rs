@@ -156,7 +156,8 @@ impl Transfer<'_> {
         built.await?.map_err(|error| fetched.err().unwrap_or(error))
     }
 
-    /// The online parts, best first: this node's own, then those of its site, with the Primary's last.
+    /// The online parts, best first: this node's own, then those of its site, with the Primary's last. A node that has lost
+    /// its copy comes after all others, because its pool may hang.
     fn sources(&self, manager: &Manager, state: &ClusterState, snapshot: &Snapshot) -> VecDeque<Source> {
         let (own, primary) = (self.node.name(), catalog::holder(state, self.volume));
         let site = |node: &str| catalog::copy_set(state, self.volume).and_then(|set| set.site_of(node));
@@ -167,6 +168,7 @@ impl Transfer<'_> {
             connection: manager.consensus().data_connection(node),
         }));
         sources.sort_by_key(|it| (it.node != own, site(&it.node) != site(own), primary == Some(it.node.as_str())));
+        sources.sort_by_key(|it| catalog::has_lost_disk(state, self.volume, &it.node));
         sources.into()
     }
 

@@ -108,7 +108,7 @@ impl Run<'_> {
             ));
         }
         if state.catalog().tombstones.values().any(|it| it.node == node && it.disk.volume == name) {
-            lines.push(format!("{node} is offline, and deletes its disks when it returns"));
+            lines.push(super::wait::pending_removal(&state, node));
         }
         Ok(lines)
     }

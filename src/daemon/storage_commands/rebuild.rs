@@ -1,4 +1,4 @@
-//! `rebuild-after`: the leader replaces a copy whose node has been offline for that time.
+//! `rebuild-after`: the leader replaces a copy whose node has been offline, or without its disk, for that time.
 //!
 //! The time is measured on the leader's own clock, so it begins again with each new leader.
 
@@ -23,23 +23,23 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 pub(super) async fn run(manager: &Weak<Manager>) {
     let watch = |manager: Arc<Manager>| (manager.consensus().state(), manager.consensus().leadership());
     let Some((mut states, mut leadership)) = manager.upgrade().map(watch) else { return };
-    let mut offline_since: BTreeMap<String, Instant> = BTreeMap::new();
+    let mut lost_since: BTreeMap<(String, String), Instant> = BTreeMap::new();
     let mut attempts: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
         let is_leader = leadership.borrow_and_update().reign.is_some();
         let state = Arc::clone(&states.borrow_and_update());
         let lost = if is_leader { lost_copies(&state) } else { Vec::new() };
-        offline_since.retain(|node, _| lost.iter().any(|(_, lost, _)| lost == node));
+        lost_since.retain(|copy, _| lost.iter().any(|(name, node, _)| copy.0 == *name && copy.1 == *node));
         attempts.retain(|_, at| at.elapsed() < RETRY_DELAY);
         for (name, node, limit) in &lost {
-            let since = *offline_since.entry((*node).to_owned()).or_insert_with(Instant::now);
+            let since = *lost_since.entry(((*name).to_owned(), (*node).to_owned())).or_insert_with(Instant::now);
             if since.elapsed() < *limit || attempts.contains_key(*name) {
                 continue;
             }
             let Some(manager) = manager.upgrade() else { return };
             match rebuild(&manager, &state, name, node).await {
                 Ok(false) => continue,
-                Ok(true) => tracing::warn!(resource = name, "replacing the copy on {node}, which is offline"),
+                Ok(true) => tracing::warn!(resource = name, "replacing the lost copy on {node}"),
                 Err(error) => tracing::warn!(resource = name, "cannot rebuild the copy on {node}: {error}"),
             }
             attempts.insert((*name).to_owned(), Instant::now());
@@ -52,15 +52,21 @@ pub(super) async fn run(manager: &Weak<Manager>) {
     }
 }
 
-/// Each volume with `rebuild-after`, an offline node that has a copy of it, and that time.
+/// Each volume with `rebuild-after`, a node whose copy of it is lost, and that time.
 fn lost_copies(state: &ClusterState) -> Vec<(&str, &str, Duration)> {
     let mut lost = Vec::new();
     for (name, volume) in &state.catalog().volumes {
         let Some(limit) = volume.rebuild_after_seconds.map(Duration::from_secs) else { continue };
-        let nodes = volume.copies.keys().filter(|node| !catalog::is_online(state, node));
+        let nodes = volume.copies.keys().filter(|node| is_lost(state, name, node));
         lost.extend(nodes.map(|node| (name.as_str(), node.as_str(), limit)));
     }
     lost
+}
+
+/// A disk that is still in the in-sync set is not lost: it may be the last good copy.
+fn is_lost(state: &ClusterState, name: &str, node: &str) -> bool {
+    !catalog::is_online(state, node)
+        || !catalog::is_in_sync(state, name, node) && catalog::has_lost_disk(state, name, node)
 }
 
 /// Plans the replacement of a copy. Returns false if the volume is busy with another change of its copies.
@@ -78,7 +84,7 @@ async fn rebuild(manager: &Arc<Manager>, state: &ClusterState, name: &str, node:
     }
     let offers = replacement_offers(manager, state, name, node).await?;
     let plan = |edit: &mut Edit<'_>| {
-        if catalog::is_online(edit.state, node) {
+        if !is_lost(edit.state, name, node) {
             return Ok(false);
         }
         let request = catalog::choose_replacement(edit, name, node, &offers)?;

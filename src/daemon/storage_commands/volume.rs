@@ -322,7 +322,7 @@ impl Run<'_> {
         lines.extend(kept.map(|(node, copy)| format!("kept the disk {} on {node}", copy.disk.path)));
         let absent: BTreeSet<&String> =
             state.catalog().tombstones.values().filter(|it| it.disk.volume == name).map(|it| &it.node).collect();
-        lines.extend(absent.iter().map(|node| format!("{node} is offline, and deletes its disks when it returns")));
+        lines.extend(absent.iter().map(|node| super::wait::pending_removal(&state, node)));
         Ok(lines)
     }
 

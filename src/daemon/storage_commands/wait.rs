@@ -30,6 +30,19 @@ const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a command waits for the copies to be in sync. A new link needs less than a second.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// How long a command waits for old disks to be deleted, and how long if one had failed. Its pool may hang.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
+const FAILED_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The line for a node that has not deleted its old disks when a command ends.
+pub(super) fn pending_removal(state: &ClusterState, node: &str) -> String {
+    if catalog::is_online(state, node) {
+        format!("{node} is still deleting its disks; its pool may be slow or hung")
+    } else {
+        format!("{node} is offline, and deletes its disks when it returns")
+    }
+}
+
 /// What a command is still waiting for.
 struct Pending {
     activity: String,
@@ -246,13 +259,17 @@ impl Waiter<'_> {
         .await
     }
 
-    /// Waits until the online nodes have deleted the volume's discarded disks.
+    /// Waits a limited time until the online nodes have deleted the volume's discarded disks.
     pub(super) async fn until_disks_are_removed(&self) -> Result<Arc<ClusterState>, RequestError> {
-        let name = self.name;
+        let (name, start) = (self.name, Instant::now());
+        let is_awaited = |node: &str| {
+            let had_failed = catalog::has_lost_disk(&self.before, name, node);
+            start.elapsed() < if had_failed { FAILED_REMOVAL_TIMEOUT } else { REMOVAL_TIMEOUT }
+        };
         self.until(|state| {
             let tombstones = state.catalog().tombstones.values();
             let mut nodes = tombstones
-                .filter(|it| it.disk.volume == name && catalog::is_online(state, &it.node))
+                .filter(|it| it.disk.volume == name && catalog::is_online(state, &it.node) && is_awaited(&it.node))
                 .map(|it| &it.node)
                 .peekable();
             if nodes.peek().is_some() {

@@ -35,8 +35,11 @@ pub(super) struct LocalVolumes {
     build_percents: Mutex<BTreeMap<String, u8>>,
     /// The disk with which each volume was last started. `None` if the catalog did not allow that start.
     last_starts: Mutex<BTreeMap<String, Option<DiskId>>>,
-    /// Serializes the work on each volume's disks. That work blocks, so it can outlive the manager that began it.
+    /// Serializes the work on each disk. That work blocks, so it can outlive the manager that began it.
     disk_locks: ResourceLocks,
+    /// The removals that have begun, and whose result has not been collected.
+    removals: Mutex<BTreeMap<DiskId, steps::Removal>>,
+    pub(super) pool_calls: super::pools::PoolCalls,
     clients: clients::Registries,
 }
 

@@ -17,13 +17,16 @@ use crate::daemon::node::Node;
 use crate::daemon::pools::PoolStorage;
 use crate::daemon::server::ReplySink;
 use crate::daemon::{adjust, automatic_options, settings};
-use crate::engine::LinkTls;
 use crate::engine::offline::{MetadataLocation, check_resize};
+use crate::engine::{LinkTls, has_abandoned_requests};
+use crate::io::task::spawn_blocking;
 use crate::manager::joining::read_member_tls;
 use crate::metadata::layout::Placement;
 
 /// How long a start waits for this member to apply the entry that the leader planned it from.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a start waits for the check of a disk that may hang.
+const RESIZE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Writes the definition of a catalog volume and makes its disk ready. Does nothing for any other resource. The caller
@@ -43,20 +46,24 @@ pub(in crate::daemon) async fn before_start(node: &Node, name: &str) -> Result<(
     }
     write_definition(node, &state, name).await.map_err(cluster_error)?;
     let Some(copy) = copy.filter(|copy| !copy.disk.path.is_empty() && node.find(name).is_none()) else { return Ok(()) };
-    let state_dir = node.state_dir().to_owned();
-    let activate = move || {
-        if let Some(pool) = &copy.disk.pool {
-            PoolStorage::open(&state_dir, state.catalog(), pool)?.activate(&copy.disk)?;
-        }
-        // After an interrupted grow the metadata is still at the old end, and an attach would find no room for the new size.
-        if copy.disk.meta_disk.is_none() {
-            let location = MetadataLocation { path: PathBuf::from(&copy.disk.path), placement: Placement::Internal };
-            // If the disk is unusable, the attach reports why.
-            let _ = check_resize(&location, &state_dir, copy.minor, false);
-        }
-        Ok(())
-    };
-    blocking(activate).await.map_err(cluster_error)
+    let location = MetadataLocation { path: PathBuf::from(&copy.disk.path), placement: Placement::Internal };
+    if has_abandoned_requests(&location.path) {
+        // The disk still hangs, and the volume starts without it.
+        return Ok(());
+    }
+    if let Some(pool) = &copy.disk.pool {
+        let pool = PoolStorage::open(node.state_dir(), state.catalog(), pool).map_err(cluster_error)?;
+        let disk = copy.disk.clone();
+        blocking(move || pool.activate(&disk)).await.map_err(cluster_error)?;
+    }
+    // After an interrupted grow the metadata is still at the old end, and an attach would find no room for the new size.
+    if copy.disk.meta_disk.is_none() {
+        let state_dir = node.state_dir().to_owned();
+        let check = spawn_blocking(move || drop(check_resize(&location, &state_dir, copy.minor, false)));
+        // If the disk is unusable, the attach reports why. It also waits for the lock that the check holds.
+        let _ = tokio::time::timeout(RESIZE_CHECK_TIMEOUT, check).await;
+    }
+    Ok(())
 }
 
 /// Waits for a current state in which the volume may run here, or is not in the catalog. An older state could name a

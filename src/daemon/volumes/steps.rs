@@ -4,6 +4,10 @@ use std::fs::File;
 use std::io::{Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use super::reconciler::VolumeTask;
 use super::{blocking, file_system, files, lock};
@@ -13,17 +17,25 @@ use crate::control::Verb;
 use crate::control::status::PeerStatus;
 use crate::daemon::crash_point::crash_point;
 use crate::daemon::node::{Node, ShutdownPhase};
-use crate::daemon::pools::{Contents, PoolStorage, adopted_disk_bytes, disk_bytes};
+use crate::daemon::pools::{Contents, HungPool, PoolStorage, RESPONSE_TIMEOUT, adopted_disk_bytes, disk_bytes};
 use crate::daemon::running::RunningResource;
 use crate::daemon::server::ReplySink;
 use crate::daemon::{local_devices, settings, snapshots};
 use crate::engine::offline::{MetadataLocation, create_initial_md, read_stopped_disk};
+use crate::io::clock;
+use crate::io::task::{spawn, spawn_blocking};
 use crate::model::state::{ConnectionState, Role};
 use crate::model::units::SECTOR_BYTES;
 use crate::replica::event::Command;
 
 /// The bitmap slots on a new disk of a multi-copy volume: one for each other copy. [`disk_bytes`] leaves room for them.
 const MULTI_COPY_SLOTS: u32 = 4;
+
+/// How long the other steps of a volume wait for the removal of a disk, whose pool may hang.
+const REMOVAL_WAIT: Duration = Duration::from_millis(500);
+
+/// The removal of a disk, which runs in a task of its own.
+pub(super) type Removal = JoinHandle<Result<(), Unfinished>>;
 
 /// Why a step has no result yet. It is tried again in both cases.
 #[derive(Debug)]
@@ -63,6 +75,11 @@ pub(super) async fn perform(
     step: &Step,
 ) -> Result<StepResult, Unfinished> {
     let failed = |reason| StepResult::Failed { reason };
+    if let Step::BuildDisk { disk, .. } | Step::ExtendDisk { disk, .. } = step
+        && let Err(hung) = require_responsive_pool(&task.node, state, disk).await
+    {
+        return Ok(failed(hung.to_string()));
+    }
     match step.clone() {
         Step::BuildDisk { operation, disk, source, size, generation } => {
             let built = build(task, state, disk, NewContents { operation, source, size, generation }).await;
@@ -99,19 +116,29 @@ pub(super) async fn perform(
 
 /// Runs blocking work on a disk that shimai has created, with its pool.
 async fn in_pool<T: Send + 'static>(
-    task: &VolumeTask,
+    node: &Node,
     state: &Arc<ClusterState>,
     disk: Disk,
     work: impl FnOnce(&PoolStorage, &Disk) -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    let guard = task.node.volumes.disk_locks.acquire(&task.name, Verb::Adjust, &ReplySink::discarding()).await;
-    let (state_dir, state) = (task.node.state_dir().to_owned(), Arc::clone(state));
+    let guard = node.volumes.disk_locks.acquire(&disk.id.to_string(), Verb::Adjust, &ReplySink::discarding()).await;
+    let (state_dir, state) = (node.state_dir().to_owned(), Arc::clone(state));
     blocking(move || {
         let _guard = guard;
         let pool = disk.pool.as_ref().ok_or_else(|| format!("{} was not created by shimai", disk.path))?;
         work(&PoolStorage::open(&state_dir, state.catalog(), pool)?, &disk)
     })
     .await
+}
+
+/// Fails if the pool of a disk does not complete a write. A step that blocked on it would keep the volume busy.
+async fn require_responsive_pool(node: &Arc<Node>, state: &ClusterState, disk: &Disk) -> Result<(), HungPool> {
+    let pool = disk.pool.clone().unwrap_or_default();
+    // The step reports an unknown pool.
+    let Ok(storage) = PoolStorage::open(node.state_dir(), state.catalog(), &pool) else { return Ok(()) };
+    let (node, name) = (Arc::clone(node), pool.clone());
+    let test = spawn_blocking(move || node.volumes.pool_calls.run(&name, clock::now(), || storage.await_test_write()));
+    timeout(RESPONSE_TIMEOUT, test).await.ok().and_then(Result::ok).unwrap_or(Err(HungPool { pool }))
 }
 
 /// What a new disk is to hold, and the operation that wants it.
@@ -127,7 +154,7 @@ async fn build(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, new: Ne
     let (node, name, states) = (Arc::clone(&task.node), task.name.clone(), task.manager()?.consensus().state());
     let is_multi_copy = state.catalog().volumes.get(&name).is_some_and(Volume::will_be_multi_copy);
     let slots = if is_multi_copy { MULTI_COPY_SLOTS } else { 1 };
-    in_pool(task, state, disk, move |pool, disk| {
+    in_pool(&task.node, state, disk, move |pool, disk| {
         let (contents, total) = match &source {
             Source::Snapshot { disk, bytes } => (Contents::CopyOf { disk, bytes: *bytes }, *bytes),
             _ => (Contents::Blank, size),
@@ -156,7 +183,7 @@ async fn build(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, new: Ne
 
 async fn extend(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, size: u64) -> Result<(), String> {
     if disk.pool.is_some() {
-        return in_pool(task, state, disk, move |pool, disk| pool.extend(disk, disk_bytes(size))).await;
+        return in_pool(&task.node, state, disk, move |pool, disk| pool.extend(disk, disk_bytes(size))).await;
     }
     blocking(move || {
         let (path, needed) = (&disk.path, if disk.meta_disk.is_some() { size } else { adopted_disk_bytes(size) });
@@ -181,7 +208,7 @@ async fn exists(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Res
             }
             pool.exists(disk)
         };
-        return in_pool(task, state, disk, check).await;
+        return in_pool(&task.node, state, disk, check).await;
     }
     blocking(move || Path::new(&disk.path).try_exists().map_err(|error| format!("{}: {error}", disk.path))).await
 }
@@ -197,7 +224,17 @@ async fn remove(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Res
     if let Some(user) = task.node.names().into_iter().find(|name| task.node.find(name).is_some_and(uses_it)) {
         return Err(format!("cannot remove {}: {user} is still up on this node", disk.path).into());
     }
-    Ok(in_pool(task, state, disk, PoolStorage::remove).await?)
+    let (id, node, state) = (disk.id, Arc::clone(&task.node), Arc::clone(state));
+    let begun = lock(&task.node.volumes.removals).remove(&id);
+    let wait = if begun.is_some() { Duration::ZERO } else { REMOVAL_WAIT };
+    let mut removal = begun.unwrap_or_else(|| {
+        spawn(async move { in_pool(&node, &state, disk, PoolStorage::remove).await.map_err(Unfinished::Failed) })
+    });
+    let Ok(ended) = timeout(wait, &mut removal).await else {
+        lock(&task.node.volumes.removals).insert(id, removal);
+        return Err(Unfinished::Waiting);
+    };
+    ended.unwrap_or(Err(Unfinished::Waiting))
 }
 
 /// Succeeds once the scheduler has stopped the resource. The lock excludes a start that is in progress, and

@@ -17,6 +17,13 @@ pub(super) fn has_disk_problem(state: &ClusterState, name: &str, volume: &Volume
         || !is_checked(state, volume, node)
 }
 
+/// Whether a node reports that it runs the volume without its disk.
+#[must_use]
+pub fn has_lost_disk(state: &ClusterState, name: &str, node: &str) -> bool {
+    let problems = StorageReport::stored(&state.status, node, name).map(|it| it.condition.problems).unwrap_or_default();
+    problems.iter().any(|problem| matches!(problem, StorageProblem::NoDisk { .. }))
+}
+
 /// Whether the node is the same member as when its disk was last seen.
 pub(super) fn is_checked(state: &ClusterState, volume: &Volume, node: &str) -> bool {
     volume.copies.get(node).zip(state.members.get(node)).is_some_and(|(copy, member)| copy.member == member.number)
