@@ -29,11 +29,13 @@ mod drills;
 mod ecosystem;
 mod failed_disks;
 mod failover;
+mod faulty_pool;
 #[path = "../harness/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]
 mod harness;
 #[path = "../sim/cluster/history.rs"]
 mod history;
+mod hung_disks;
 mod idle;
 mod ipmi;
 mod lab;

@@ -24,6 +24,8 @@ pub(crate) enum Health {
     FailsFlush,
     /// Every operation hangs.
     Stalled,
+    /// Every operation takes this many milliseconds.
+    Slow(u32),
     /// The disk completes this many more flushes, and stalls at the next.
     StallsAfter(u32),
 }
@@ -93,6 +95,11 @@ impl Shared {
 
     /// Waits while the disk is stalled, then locks its state. Fails with EIO if the disk is dead.
     fn wait_until_ready(&self) -> Result<MutexGuard<'_, State>, Errno> {
+        let health = self.state().health;
+        if let Health::Slow(milliseconds) = health {
+            let delay = Duration::from_millis(milliseconds.into());
+            drop(self.0.1.wait_timeout_while(self.state(), delay, |state| state.health == health));
+        }
         let state = self.0.1.wait_while(self.state(), |state| state.health == Health::Stalled);
         state.ok().filter(|state| state.health != Health::Dead).ok_or(Errno::EIO)
     }

@@ -256,6 +256,7 @@ impl Simulation {
             if !self.profile.is_managed {
                 self.resume(node);
             }
+            self.set_lasting_fault(node, None);
             let host = &mut self.nodes[node];
             (host.errors_left, host.full, host.misdirects_next) = Default::default();
             host.stores.capacity_blocks = None;

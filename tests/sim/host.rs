@@ -42,6 +42,15 @@ pub(crate) struct Process {
     pub(crate) connections: BTreeMap<usize, Connection>,
 }
 
+/// A fault of a host's disks that lasts until it is repaired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LastingFault {
+    /// No operation completes.
+    Hung,
+    /// Each operation takes this much longer.
+    Slow(u64),
+}
+
 /// A host.
 pub(crate) struct Node {
     pub(crate) process: Option<Process>,
@@ -52,6 +61,9 @@ pub(crate) struct Node {
     /// The device sizes recorded outside the disks, which locate each volume's metadata.
     pub(crate) recorded_sizes: Vec<Option<RememberedSizes>>,
     pub(crate) stalled_until: u64,
+    pub(crate) lasting_fault: Option<LastingFault>,
+    /// The operations that a hung disk has not completed, by device and number.
+    hung_operations: Vec<(usize, u64)>,
     /// The number of I/O errors still to inject. Each operation fails with a 30% chance until none are left.
     pub(crate) errors_left: u32,
     /// The time until which data writes fail as on a full disk, and whether metadata writes fail too.
@@ -85,6 +97,9 @@ impl Simulation {
         host.errors_left -= u32::from(fails);
         let is_full = self.now < host.full.0 && (host.full.1 || area_of(&operation) == Area::Data);
         let fails = fails || is_full && matches!(operation, DiskOperation::Write { .. });
+        if let Some(LastingFault::Slow(extra)) = host.lasting_fault {
+            delay += extra;
+        }
         let end = (self.now + delay).max(host.stalled_until + rng.below(delay));
         if self.verbose {
             let text = describe(&operation);
@@ -108,7 +123,21 @@ impl Simulation {
         }
     }
 
+    /// Begins or repairs a lasting fault. A disk that was hung performs its old operations in any order.
+    pub(crate) fn set_lasting_fault(&mut self, node: usize, fault: Option<LastingFault>) {
+        if std::mem::replace(&mut self.nodes[node].lasting_fault, fault) != fault {
+            self.note(|| format!("FAULT of the disks of {}: {fault:?}", name(node)));
+        }
+        for (device, number) in std::mem::take(&mut self.nodes[node].hung_operations) {
+            let delay = self.rng.disk.below(crate::profile::SECOND);
+            self.after(delay, ScheduledEvent::DiskEnds { node, device, number });
+        }
+    }
+
     pub(crate) fn on_disk_end(&mut self, node: usize, device: usize, number: u64) {
+        if self.nodes[node].lasting_fault == Some(LastingFault::Hung) {
+            return self.nodes[node].hung_operations.push((device, number));
+        }
         let Some(ended) = self.nodes[node].disks[device].end(number, &mut self.rng.disk) else { return };
         if device >= self.volumes() {
             let data = device - self.volumes();
@@ -207,6 +236,8 @@ impl Node {
             stores: Stores::new(profile.seed.wrapping_add(node as u64), profile.faults.is_empty()),
             recorded_sizes: vec![None; profile.device_bytes.len()],
             stalled_until: 0,
+            lasting_fault: None,
+            hung_operations: Vec::new(),
             errors_left: 0,
             full: (0, false),
             misdirects_next: false,

@@ -101,6 +101,8 @@ pub(crate) struct Profile {
     pub(crate) triggered_faults: u64,
     /// The interval at which the volumes grow, if they do.
     pub(crate) grows: Option<u64>,
+    /// True if the replicas have automatic timeouts, and a scenario of `faulty_disks` precedes the random faults.
+    pub(crate) has_faulty_disks: bool,
 }
 
 impl Profile {
@@ -126,6 +128,7 @@ impl Profile {
             duration: rng.spread(100 * MILLISECOND, 5 * SECOND),
             triggered_faults: 0,
             grows: None,
+            has_faulty_disks: false,
         }
     }
 
@@ -195,6 +198,11 @@ impl Profile {
         ];
         let faults = format!("Replace:1500,Kill:4000,{}", others[(seed >> 1 & 3) as usize]);
         Self { triggered_faults: 2, ..Self::generate(seed).with_faults(&faults) }
+    }
+
+    /// A disk hangs or is slow, and stays so during the other faults.
+    pub(crate) fn faulty_disks(seed: u64) -> Self {
+        Self { has_faulty_disks: true, timeout: SECOND, ..Self::generate(seed) }
     }
 
     /// Copies are invalidated while disks fail.

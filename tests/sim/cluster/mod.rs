@@ -6,6 +6,7 @@
 //! runner                     seeds and reports
 //! simulation                 event queue, hosts, control network
 //! faults, operator           injected faults, admin commands
+//! faulty_disks               disks that stay hung or slow
 //! invariants, history        the checks
 //! process, two_node          one daemon's state machines and I/O
 //! replica, address, fencing  what a daemon manages
@@ -23,6 +24,7 @@ mod address;
 mod advice;
 mod clients;
 pub(crate) mod faults;
+mod faulty_disks;
 mod history;
 
 mod fencing;

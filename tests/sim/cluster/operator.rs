@@ -68,7 +68,10 @@ pub(crate) fn run_operator(sim: &mut ClusterSimulation) {
     }
     for host in 0..DATA {
         if !sim.is_paused(host) && !sim.hosts[host].replica.is_stopping() {
-            (0..sim.pair.volumes()).for_each(|volume| sim.pair.attach(host, volume));
+            // As after the engine's speed test.
+            if sim.pair.nodes[host].lasting_fault.is_none() {
+                (0..sim.pair.volumes()).for_each(|volume| sim.pair.attach(host, volume));
+            }
             reconnect_unfinished(sim, host);
             resolve(sim, host);
         }

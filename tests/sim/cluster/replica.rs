@@ -99,6 +99,10 @@ impl ClusterSimulation {
         match (self.indices(host).action_for(order), self.pair.is_up(host)) {
             (VolumeAction::Up { .. }, _) => {
                 self.pair.start(host);
+                if let Some(process) = self.pair.nodes[host].process.as_mut().filter(|_| self.profile.has_faulty_disks)
+                {
+                    process.resource.set_automatic_options(super::faulty_disks::automatic_timeouts());
+                }
                 self.hosts[host].replica.starting = operation_id;
                 self.continue_start(host);
             }

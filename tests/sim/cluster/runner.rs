@@ -27,6 +27,9 @@ pub(crate) fn run(profile: Profile, verbose: bool) -> Outcome {
 
 fn run_fault_phase(sim: &mut ClusterSimulation) {
     run_until_stable(sim, 0);
+    if sim.profile.has_faulty_disks {
+        super::faulty_disks::run_scenario(sim);
+    }
     faults::begin(sim);
     sim.run(sim.profile.horizon);
     faults::repair_all(sim);
@@ -108,6 +111,11 @@ fn invariants_hold_with_an_arbiter() {
 #[test]
 fn invariants_hold_with_disks_that_come_and_go() {
     run_seeds("come_and_go", Profile::bad_disks, "resyncs");
+}
+
+#[test]
+fn service_resumes_while_a_disk_stays_hung_or_slow() {
+    run_seeds("stays_hung", Profile::faulty_disks, super::faulty_disks::SCENARIOS);
 }
 
 #[test]
