@@ -1,0 +1,170 @@
+//! The leader's decisions that a node has joined or is lost.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use crate::controller::{Controller, LogLevel};
+use crate::history::Report;
+use crate::state::MemberKind;
+use crate::{domain, effective};
+use shimai_model::time::Instant;
+
+/// The leader's state for checking heartbeats.
+pub(super) struct NodeMonitor {
+    /// The earliest time at which a node's heartbeat times out.
+    heartbeat_deadline: Option<Instant>,
+    /// The latest period in which this leader has checked heartbeats without a break and with quorum.
+    monitored_period: Range<Instant>,
+    /// Whether quorum was seen in this term. It may be reported shortly after the election.
+    has_had_quorum: bool,
+    /// Nodes whose join or loss is proposed but not committed yet.
+    pub(super) proposals: BTreeSet<String>,
+}
+
+impl NodeMonitor {
+    pub(super) fn new(monitored_period: Range<Instant>) -> Self {
+        Self { heartbeat_deadline: None, monitored_period, has_had_quorum: false, proposals: BTreeSet::new() }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.heartbeat_deadline
+    }
+}
+
+impl Controller {
+    /// Proposes a join for each node that is in contact again, and a loss for each that timed out or restarted.
+    pub(super) fn update_membership(&mut self) {
+        let Some(leader_state) = &mut self.leader_state else { return };
+        let (now, at) = (self.now, Some(self.date));
+        // Several heartbeats may be late on a busy machine.
+        let timeout = self.timing.lease() * 2 / 3;
+        // A leader that was cut off or suspended sees every node as silent, and its successor would commit those
+        // losses.
+        leader_state.nodes.has_had_quorum |= self.membership.has_quorum;
+        let had_monitoring_gap = (leader_state.nodes.has_had_quorum && !self.membership.has_quorum)
+            || now.since(leader_state.nodes.monitored_period.end) > timeout / 2;
+        leader_state.nodes.monitored_period =
+            if had_monitoring_gap { now } else { leader_state.nodes.monitored_period.start }..now;
+        leader_state.nodes.heartbeat_deadline = None;
+        if !self.membership.has_quorum {
+            return;
+        }
+        let mut reports = Vec::new();
+        for (name, member) in &self.state.members {
+            if member.kind != MemberKind::Node || leader_state.nodes.proposals.contains(name) {
+                continue;
+            }
+            let status = self.state.status.nodes.get(name);
+            let (incarnation, contact) = (member.incarnation, self.membership.contacts.get(name));
+            let is_reachable = now.since(leader_state.last_contact(contact)) < timeout;
+            let last_contact = leader_state.last_contact(contact).max(leader_state.nodes.monitored_period.start);
+            let has_timed_out = now.since(last_contact) >= timeout;
+            leader_state.nodes.heartbeat_deadline = leader_state
+                .nodes
+                .heartbeat_deadline
+                .into_iter()
+                .chain((!has_timed_out).then_some(last_contact + timeout))
+                .min();
+            let is_active = status.is_some_and(|node| node.is_member);
+            let is_known = status.is_some_and(|node| node.daemon == incarnation);
+            // Admit a restarted node only after the log has its new incarnation. Admitted under the old one, it would
+            // be declared lost immediately.
+            let is_latest =
+                incarnation.is_some() && contact.and_then(|it| it.start).is_none_or(|start| Some(start) == incarnation);
+            let has_ended = status.is_some_and(|node| node.ended.is_some() && node.ended == incarnation);
+            let node = name.clone();
+            // The daemon of a planned replacement is not lost, and its successor joins.
+            let is_replaced = self.replacements.is_planned(name);
+            reports.push(match (is_active && (is_known || !is_replaced), is_reachable) {
+                (true, _) if !is_replaced && (has_timed_out || !is_known) => Report::Lost { node, at },
+                (false, true) if contact.is_some() && is_latest && !has_ended => {
+                    Report::Joined { node, daemon: incarnation, at }
+                }
+                _ => continue,
+            });
+            leader_state.nodes.proposals.insert(name.clone());
+        }
+        for report in reports {
+            if let Report::Lost { node, .. } = &report {
+                self.log(
+                    LogLevel::Warn,
+                    format!("node {node} is lost: its heartbeat timed out or its daemon restarted"),
+                );
+            }
+            self.report(report);
+        }
+    }
+
+    pub(in crate::controller) fn on_membership_committed(&mut self, node: &str) {
+        if let Some(leader_state) = &mut self.leader_state {
+            leader_state.nodes.proposals.remove(node);
+        }
+    }
+
+    /// Applies the rgmanager-style policies for a membership change and for the first node to join.
+    pub(super) fn configure_after(&mut self, report: &Report) {
+        let written = effective::written(&self.state);
+        let is_active = |name: &String| self.state.status.nodes.get(name).is_some_and(|node| node.is_member);
+        let is_first = matches!(report, Report::Joined { node, .. } if !self.state.members.keys().any(|it| it != node && is_active(it)));
+        let quorum_change = is_first.then(|| domain::on_new_quorum(&written)).flatten();
+        let begun = quorum_change.as_ref().map_or(&written, |change| &change.configuration);
+        if let Some(change) = domain::on_node_change(begun).or(quorum_change) {
+            self.configure(change);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::controller::{Action, Event, LeaderTerm, MembershipView};
+    use crate::grants::LeaseTiming;
+    use crate::state::{ClusterState, Entry, LeaderId, Member};
+    use crate::status::Timestamp;
+    use shimai_model::member::Incarnation;
+
+    /// Gives a leader each (milliseconds, has quorum) view, and returns when it declares a silent node lost.
+    fn lost_at(views: impl IntoIterator<Item = (u64, bool)>) -> Option<u64> {
+        let (mut state, incarnation) = (ClusterState::default(), Incarnation { counter: 1, random: 1 });
+        let (addresses, fingerprint) = Default::default();
+        let member = Member { number: 1, kind: MemberKind::Node, addresses, fingerprint, incarnation: None };
+        for entry in [
+            Entry::Admit { node: "bravo".into(), member },
+            Entry::Start { node: "bravo".into(), incarnation },
+            Entry::Report(Report::Joined { node: "bravo".into(), daemon: Some(incarnation), at: None }),
+        ] {
+            state.apply(LeaderId::default(), &entry).expect("the entry is valid");
+        }
+        let (state, mut controller) =
+            (Arc::new(state), Controller::new("alpha".into(), incarnation, LeaseTiming::ORDINARY, true));
+        let mut finds = |milliseconds: u64, event: Event<'_>| {
+            let (now, mut actions) = (Instant::default() + Duration::from_millis(milliseconds), Vec::new());
+            controller.handle((now, Timestamp(0)), &state, event, &mut actions);
+            actions
+                .iter()
+                .any(|it| matches!(it, Action::Insist(entry) if matches!(**entry, Entry::Report(Report::Lost { .. }))))
+        };
+        finds(0, Event::Reign(Some(LeaderTerm { number: 1, id: LeaderId::default(), since: Instant::default() })));
+        let mut views = views.into_iter();
+        views
+            .find(|&(at, has_quorum)| {
+                finds(at, Event::Look(MembershipView { has_quorum, ..MembershipView::default() }))
+            })
+            .map(|sample| sample.0)
+    }
+
+    #[test]
+    fn leader_does_not_count_its_own_outage_towards_a_heartbeat_timeout() {
+        let times = || (0..50).map(|sample| sample * 100);
+        assert_eq!(lost_at(times().map(|at| (at, at > 200))), Some(1000));
+        assert_eq!(lost_at(times().map(|at| (at, !(600..=2000).contains(&at)))), Some(3000), "the leader was cut off");
+        assert_eq!(
+            lost_at(times().filter(|at| !(300..2000).contains(at)).map(|at| (at, true))),
+            Some(3000),
+            "the leader was paused"
+        );
+    }
+}

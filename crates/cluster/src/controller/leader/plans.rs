@@ -1,0 +1,348 @@
+//! Decides when the leader needs a plan, and runs its transition.
+//!
+//! ```text
+//! elected ─▶ ask for running operations ─▶ plan ─▶ transition ─▶ (something has changed) ─▶ plan …
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::RECHECK_INTERVAL;
+use super::promotions::PendingPromotion;
+use crate::controller::planning::{ComputedPlan, PlanRequest, Planning};
+use crate::controller::{Action, Controller, LogLevel};
+use crate::execution::in_flight::InFlight;
+use crate::execution::transition::TransitionEnd;
+use crate::execution::{InFlightQuery, NodeRequest, Transition, transition};
+use crate::fencing::unfencing;
+use crate::history::Report;
+use crate::plan::{Plan, Task};
+use crate::report::overview::LeaderActivity;
+use shimai_model::time::Instant;
+
+/// The maximum number of status lines shown for a transition.
+const LINES_MAX: usize = 40;
+
+/// How long planning waits for a node that is unfencing itself. After that, the node is treated as in standby and its
+/// services are moved.
+const UNFENCING_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Outdated plans that are discarded in a row. The next one starts its first actions anyway, so that changes that come faster than
+/// the scheduler runs cannot prevent a failover.
+const DISCARDED_PLANS_MAX: u32 = 2;
+
+/// The leader's state for plans and transitions.
+pub(super) struct PlanState {
+    /// Tracks the nodes that may still run operations for a former leader.
+    in_flight_query: InFlightQuery,
+    transition_count: u64,
+    transition: Option<Transition>,
+    planning: Planning,
+    /// Whether the plan that is being computed is only the periodic review.
+    is_recheck: bool,
+    discarded_plans: u32,
+    /// Something has changed since the last plan.
+    is_stale: bool,
+    /// Whether the last plan needs fencing that a tie-breaker forbids this node.
+    is_vetoed: bool,
+    /// When the self-stop grace period of a lost node ends, if a service is waiting for that.
+    self_stop_deadline: Option<Instant>,
+    rechecked_at: Instant,
+    /// The latest time at which a node may have joined.
+    last_join: Instant,
+}
+
+impl PlanState {
+    pub(super) fn new(now: Instant, nodes: impl Iterator<Item = String>, transition_count: u64) -> Self {
+        Self {
+            in_flight_query: InFlightQuery::new(now, nodes),
+            transition_count,
+            transition: None,
+            planning: Planning::Idle,
+            is_recheck: false,
+            discarded_plans: 0,
+            is_stale: true,
+            is_vetoed: false,
+            self_stop_deadline: None,
+            rechecked_at: now,
+            last_join: now,
+        }
+    }
+
+    pub(super) fn check(&self) {
+        self.transition.iter().for_each(Transition::check);
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.transition.is_none() && !self.is_stale && !self.is_planning_a_change()
+    }
+
+    fn is_planning_a_change(&self) -> bool {
+        !matches!(self.planning, Planning::Idle) && (self.is_stale || !self.is_recheck)
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let transition = self.transition.as_ref().and_then(Transition::next_deadline);
+        [self.in_flight_query.next_deadline(), transition, self.self_stop_deadline].into_iter().flatten().min()
+    }
+}
+
+impl Controller {
+    /// The leader's current activity for the status display: running and waiting steps, or the reason why it is idle.
+    #[must_use]
+    pub fn work(&self) -> LeaderActivity {
+        let idle = |why: String| LeaderActivity { doing: Vec::new(), idle: Some(why) };
+        let Some(leader_state) = &self.leader_state else { return idle(format!("{} is not the leader", self.node)) };
+        let busy: Vec<&str> = leader_state.plans.in_flight_query.status().map(|(node, _)| node).collect();
+        let proposed: Vec<&str> = leader_state.nodes.proposals.iter().map(String::as_str).collect();
+        match &leader_state.plans.transition {
+            Some(transition) => {
+                let mut doing: Vec<String> =
+                    transition.status(self.now).to_string().lines().map(str::to_owned).collect();
+                let left = doing.len().saturating_sub(LINES_MAX);
+                doing.truncate(LINES_MAX);
+                doing.extend((left > 0).then(|| format!("  and {left} more")));
+                doing.extend(leader_state.pending_promotions.iter().map(PendingPromotion::status_line));
+                LeaderActivity { doing, idle: None }
+            }
+            None if !self.membership.has_quorum => idle("a majority has not confirmed this node as the leader".into()),
+            None if self.replacements.is_any_open() => {
+                idle(format!("waiting for the new daemon of {}", self.replaced_nodes().join(", ")))
+            }
+            None if !busy.is_empty() => {
+                idle(format!("waiting for {} to report its running operations", busy.join(", ")))
+            }
+            None if !proposed.is_empty() => {
+                idle(format!("{} is joining or leaving, and the change is not committed yet", proposed.join(", ")))
+            }
+            None if leader_state.plans.is_planning_a_change() => idle("the scheduler is running".into()),
+            None if leader_state.plans.is_vetoed => idle(format!(
+                "a node must be fenced, but {} is not allowed to fence; run `shimai quorum status` there for the \
+                 reason",
+                self.node
+            )),
+            None => leader_state.policy.failure.clone().map_or_else(LeaderActivity::default, idle),
+        }
+    }
+
+    /// Marks the current plan as outdated, because `what` has changed.
+    pub(in crate::controller) fn on_change(&mut self, what: &str) {
+        self.drive_transition(transition::Event::Changed(what));
+        if let Some(leader_state) = &mut self.leader_state {
+            leader_state.plans.is_stale = true;
+        }
+    }
+
+    /// Requests a new plan after the current one. It is not aborted, because plans themselves change grant records.
+    pub(in crate::controller) fn on_record_changed(&mut self) {
+        if let Some(leader_state) = &mut self.leader_state {
+            leader_state.plans.is_stale = true;
+        }
+    }
+
+    pub(in crate::controller) fn on_report(&mut self, report: &Report) {
+        if let (
+            Some(leader_state),
+            Report::Lost { node, .. } | Report::Left { node, .. } | Report::Fenced { node, .. },
+        ) = (&mut self.leader_state, report)
+        {
+            leader_state.plans.in_flight_query.on_lost(node);
+        }
+        if let (Some(leader_state), Report::Joined { .. }) = (&mut self.leader_state, report) {
+            leader_state.plans.last_join = self.now;
+        }
+        // Services that were stopped until the next membership change may start now.
+        let is_change = match report {
+            Report::Joined { node, .. } => !self.replacements.is_planned(node),
+            _ => matches!(report, Report::Lost { .. } | Report::Left { .. }),
+        };
+        if self.leader_state.is_some() && is_change {
+            self.configure_after(report);
+        }
+        self.drive_transition(transition::Event::Report(report));
+        if let Some(leader_state) =
+            self.leader_state.as_mut().filter(|leader_state| leader_state.plans.transition.is_none())
+        {
+            leader_state.plans.is_stale = true;
+        }
+    }
+
+    pub(super) fn settle_plans(&mut self) {
+        self.query_in_flight();
+        self.drive_transition(transition::Event::Tick);
+        self.collect_plan();
+        self.end_transition();
+        self.make_plan();
+    }
+
+    fn query_in_flight(&mut self) {
+        let Some(leader_state) = &mut self.leader_state else { return };
+        self.actions.extend(leader_state.plans.in_flight_query.ask(self.now).into_iter().map(Action::Inquire));
+    }
+
+    pub(in crate::controller) fn on_in_flight(&mut self, node: &str, in_flight: Vec<InFlight>) {
+        if let Some(leader_state) = &mut self.leader_state {
+            leader_state.plans.in_flight_query.on_answer(node, in_flight);
+        }
+    }
+
+    fn end_transition(&mut self) {
+        let Some(leader_state) = &mut self.leader_state else { return };
+        let Some(end) = leader_state.plans.transition.as_ref().and_then(Transition::end) else { return };
+        leader_state.plans.transition = None;
+        leader_state.plans.is_stale |= end == TransitionEnd::Again;
+        self.withdraw_promotions();
+    }
+
+    fn make_plan(&mut self) {
+        let (now, is_vetoed) = (self.now, self.membership.is_vetoed);
+        let Some(leader_state) = &mut self.leader_state else { return };
+        if !matches!(leader_state.plans.planning, Planning::Idle) {
+            return;
+        }
+        leader_state.plans.is_stale |= leader_state.plans.is_vetoed && !is_vetoed;
+        leader_state.plans.is_stale |= leader_state.plans.self_stop_deadline.take_if(|end| *end <= now).is_some();
+        leader_state.plans.is_recheck = !leader_state.plans.is_stale;
+        leader_state.plans.is_stale |= now.since(leader_state.plans.rechecked_at) >= RECHECK_INTERVAL;
+        let is_busy = leader_state.plans.transition.is_some()
+            || !leader_state.plans.in_flight_query.is_over()
+            || !leader_state.nodes.proposals.is_empty();
+        let is_joining = now.since(leader_state.plans.last_join) < UNFENCING_TIMEOUT
+            && unfencing::is_in_progress(&self.state.status);
+        let is_busy = is_busy || is_joining || leader_state.policy.blocks_planning(now, self.state.revision());
+        if is_busy || !leader_state.plans.is_stale || !self.membership.has_quorum || self.replacements.is_any_open() {
+            return;
+        }
+        (leader_state.plans.is_stale, leader_state.plans.self_stop_deadline) = (false, None);
+        let last_contact = self
+            .state
+            .members
+            .keys()
+            .map(|name| (name.clone(), leader_state.last_contact(self.membership.contacts.get(name))))
+            .collect();
+        let (state, date, timing) = (Arc::clone(&self.state), self.date, self.timing);
+        let leader = self.node.clone();
+        let request = PlanRequest {
+            state,
+            leader,
+            term: leader_state.term,
+            transition_number: leader_state.plans.transition_count + 1,
+            last_contacts: last_contact,
+            nodes_to_probe: self.replacements.nodes_to_probe(now),
+            now,
+            date,
+            timing,
+        };
+        if self.plans_in_background {
+            leader_state.plans.planning = Planning::Requested(request);
+        } else {
+            self.use_plan(request.compute());
+        }
+    }
+
+    /// The plan that the caller has to compute, if one is due. Call this after each [`Event::Look`](crate::controller::Event::Look).
+    pub fn take_plan_request(&mut self) -> Option<PlanRequest> {
+        let planning = &mut self.leader_state.as_mut()?.plans.planning;
+        match std::mem::replace(planning, Planning::Running) {
+            Planning::Requested(request) => Some(request),
+            other => {
+                *planning = other;
+                None
+            }
+        }
+    }
+
+    /// Accepts the result of a [`PlanRequest`]. It takes effect at the next [`Event::Look`](crate::controller::Event::Look).
+    pub fn on_plan_computed(&mut self, computed: ComputedPlan) {
+        if let Some(leader_state) =
+            self.leader_state.as_mut().filter(|leader_state| leader_state.term == computed.request.term)
+        {
+            leader_state.plans.planning = Planning::Done(Box::new(computed));
+        }
+    }
+
+    /// Uses or discards a plan that was computed in the background.
+    fn collect_plan(&mut self) {
+        let Some(leader_state) =
+            self.leader_state.as_mut().filter(|leader_state| matches!(leader_state.plans.planning, Planning::Done(_)))
+        else {
+            return;
+        };
+        let Planning::Done(computed) = std::mem::take(&mut leader_state.plans.planning) else { return };
+        let is_usable = self.membership.has_quorum
+            && !self.replacements.is_any_open()
+            && leader_state.nodes.proposals.is_empty()
+            && computed.request.has_same_nodes(&self.state);
+        let is_outdated = leader_state.plans.is_stale;
+        if !is_usable || (is_outdated && leader_state.plans.discarded_plans < DISCARDED_PLANS_MAX) {
+            (leader_state.plans.is_stale, leader_state.plans.discarded_plans) =
+                (true, leader_state.plans.discarded_plans + u32::from(is_usable));
+            return;
+        }
+        leader_state.plans.discarded_plans = 0;
+        self.use_plan(*computed);
+        if is_outdated {
+            self.on_change("the cluster state");
+        }
+    }
+
+    fn use_plan(
+        &mut self,
+        ComputedPlan { request, status, plan, is_partial, self_stop_deadline, move_cleanup: settled, transition }: ComputedPlan,
+    ) {
+        let Some(leader_state) = &mut self.leader_state else { return };
+        (leader_state.plans.rechecked_at, leader_state.plans.self_stop_deadline) = (self.now, self_stop_deadline);
+        leader_state.plans.is_vetoed =
+            self.membership.is_vetoed && plan.actions.iter().any(|action| action.task == Task::Fence);
+        if leader_state.plans.is_vetoed {
+            return;
+        }
+        leader_state.plans.is_stale |= is_partial;
+        if !is_partial && self.run_policy(&status, &plan) {
+            return self.on_change("the placement from policy-exec");
+        }
+        // A change that is based on an older revision would undo the newer one.
+        if let Some(change) = settled.filter(|_| request.state.revision() == self.state.revision()) {
+            self.configure(change);
+        }
+        let Some(leader_state) = self.leader_state.as_mut().filter(|_| transition.is_some()) else { return };
+        (leader_state.plans.transition_count, leader_state.plans.transition) = (request.transition_number, transition);
+        self.log(LogLevel::Info, format!("plan {}: {}", request.transition_number & 0xf_ffff, summarize_plan(&plan)));
+        self.drive_transition(transition::Event::Tick);
+    }
+
+    pub(in crate::controller) fn drive_transition(&mut self, event: transition::Event<'_>) {
+        let mut actions = Vec::new();
+        if let Some(transition) =
+            self.leader_state.as_mut().and_then(|leader_state| leader_state.plans.transition.as_mut())
+        {
+            transition.handle(self.now, event, &mut actions);
+        }
+        for action in actions {
+            match action {
+                transition::Action::Demand { node, demand: node_request } => self.send_request(node, node_request),
+                transition::Action::Turn { node, demand: node_request } => self.start_role_change(node, node_request),
+                transition::Action::Fence { node, how, delay, ticket: operation_id } => {
+                    self.actions.push(Action::Fence { node, how, delay, ticket: operation_id })
+                }
+                transition::Action::Propose(report) => self.report(report),
+                transition::Action::Release { node } => {
+                    self.report(Report::Left { node, at: Some(self.date) });
+                }
+            }
+        }
+    }
+
+    /// Sends a request to a node. If it does not arrive, the transition resends it or the node is declared lost.
+    pub(super) fn send_request(&mut self, node: String, node_request: NodeRequest) {
+        self.actions.push(Action::Demand { node, demand: node_request });
+    }
+}
+
+fn summarize_plan(plan: &Plan) -> String {
+    let mut descriptions: Vec<String> = plan.actions.iter().map(ToString::to_string).collect();
+    let left = descriptions.len().saturating_sub(8);
+    descriptions.truncate(8);
+    let more = if left > 0 { format!(", and {left} more") } else { String::new() };
+    format!("{}{more}", descriptions.join(", "))
+}
