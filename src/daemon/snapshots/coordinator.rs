@@ -197,8 +197,9 @@ impl Coordinator {
         let mut calls = JoinSet::new();
         for (node, disk) in parts {
             let (manager, node, question) = (self.manager.clone(), node.clone(), question(*disk));
+            let volume = self.volume.clone();
             calls.spawn(boxed(async move {
-                ask(&manager, &node, &question, limit).await.err().map(|reason| (node, reason))
+                ask(&manager, &volume, &node, &question, limit).await.err().map(|reason| (node, reason))
             }));
         }
         calls.join_all().await.into_iter().flatten().collect()
@@ -206,11 +207,20 @@ impl Coordinator {
 }
 
 /// Asks one node. A node that the cluster has declared lost does not keep writes paused until `limit`.
-async fn ask(manager: &Weak<Manager>, node: &str, question: &Question, limit: Duration) -> Result<(), String> {
+async fn ask(
+    manager: &Weak<Manager>,
+    volume: &str,
+    node: &str,
+    question: &Question,
+    limit: Duration,
+) -> Result<(), String> {
     let running = manager.upgrade().ok_or(MANAGER_STOPPED)?;
     tokio::select! {
         reply = member_calls::ask(&running, node, TOPIC, question, limit) => reply.map_err(|error| error.to_string()),
         _ = wait_for_state(manager, |state| !catalog::is_online(state, node)) => Err(format!("{node} went offline")),
+        _ = wait_for_state(manager, |state| catalog::has_lost_disk(state, volume, node)) => {
+            Err(format!("{node} lost its disk before the snapshot was finished"))
+        }
     }
 }
 

@@ -65,8 +65,7 @@ fn lost_copies(state: &ClusterState) -> Vec<(&str, &str, Duration)> {
 
 /// A disk that is still in the in-sync set is not lost: it may be the last good copy.
 fn is_lost(state: &ClusterState, name: &str, node: &str) -> bool {
-    !catalog::is_online(state, node)
-        || !catalog::is_in_sync(state, name, node) && catalog::has_lost_disk(state, name, node)
+    !catalog::is_online(state, node) || catalog::has_lost_disk(state, name, node)
 }
 
 /// Plans the replacement of a copy. Returns false if the volume is busy with another change of its copies.

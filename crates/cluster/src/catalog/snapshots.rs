@@ -13,7 +13,7 @@ use super::create::is_finished;
 use super::resync_snapshots::{RESYNC_PREFIX, check_snapshots_are_finished};
 use super::{
     CatalogError, DiskId, Edit, Failure, MountState, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, check_name,
-    copy_set, holder, is_in_sync, is_online,
+    copy_set, has_lost_disk, holder, is_in_sync, is_online,
 };
 use crate::report::timeline::StorageKind;
 use crate::state::{ClusterState, Incarnation};
@@ -213,7 +213,12 @@ fn stalled(state: &ClusterState) -> Vec<Stalled<'_>> {
     };
     let mut found = Vec::new();
     for (volume, record) in &state.catalog().volumes {
-        for snapshot in record.snapshots.values().filter(|snapshot| !is_finished(snapshot)) {
+        for (name, snapshot) in record.snapshots.iter().filter(|(_, snapshot)| !is_finished(snapshot)) {
+            // A node whose pool hangs cannot end its part. Before a resync, its report may still be of the time without a disk.
+            let disk_loss = |node: &str| {
+                (!name.starts_with(RESYNC_PREFIX) && has_lost_disk(state, volume, node))
+                    .then(|| format!("{node} lost its disk before the snapshot was finished"))
+            };
             let whole = match &snapshot.state {
                 SnapshotState::Requested => {
                     holder(state, volume).is_none_or(|node| !is_online(state, node)).then(|| no_primary(volume))
@@ -222,7 +227,9 @@ fn stalled(state: &ClusterState) -> Vec<Stalled<'_>> {
                 SnapshotState::Taken => None,
             };
             let unready = snapshot.parts.iter().filter(|(_, part)| !part.is_ready);
-            let parts = unready.filter_map(|(node, part)| Some((Some(node.as_str()), loss(node, part.incarnation)?)));
+            let parts = unready.filter_map(|(node, part)| {
+                Some((Some(node.as_str()), loss(node, part.incarnation).or_else(|| disk_loss(node))?))
+            });
             let all = whole.map(|reason| (None, reason)).into_iter().chain(parts);
             found.extend(all.map(|(part, reason)| Stalled { volume, id: snapshot.id, part, reason }));
         }
