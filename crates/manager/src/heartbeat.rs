@@ -14,6 +14,10 @@ use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use tokio::sync::oneshot;
 use tokio::time::Instant as Deadline;
 
+/// The shortest timeout that openraft may use. It would give a request only one heartbeat interval, which a distant member
+/// cannot meet. The network layer sets its own, shorter limits.
+const RAFT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+
 /// A heartbeat signal that periodic tasks wait on. A member has one for Raft and one for its connections.
 #[derive(Debug, Default)]
 pub(super) struct HeartbeatSignal {
@@ -70,7 +74,7 @@ fn current() -> Option<Arc<HeartbeatSignal>> {
 }
 
 /// The async runtime for openraft: tokio, except that `sleep_until` waits for a heartbeat. openraft uses that only
-/// between ticks.
+/// between ticks. Timeouts last at least [`RAFT_TIMEOUT_MIN`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct HeartbeatRuntime;
 
@@ -104,7 +108,7 @@ impl AsyncRuntime for HeartbeatRuntime {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        TokioRuntime::timeout(duration.max(RAFT_TIMEOUT_MIN), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Deadline, future: F) -> Self::Timeout<R, F> {

@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
+use super::distance::CAMPAIGN;
 use super::{Inner, MemberCall, URGENT_BYTES_MAX, network};
 use crate::store::from_json;
 use crate::transport::{Caller, IncomingRequest};
@@ -34,7 +35,9 @@ impl Inner {
     }
 
     async fn handle_request(&self, caller: &Caller, topic: &str, body: &[u8]) -> Result<Vec<u8>, String> {
-        if self.is_suspended.load(Ordering::Acquire) && ["append", "vote", "snapshot", "propose"].contains(&topic) {
+        if self.is_suspended.load(Ordering::Acquire)
+            && ["append", "vote", "snapshot", "propose", CAMPAIGN].contains(&topic)
+        {
             return Err("this member is deciding whether to continue alone".into());
         }
         match (caller, topic) {
@@ -54,6 +57,10 @@ impl Inner {
                 encode(&self.raft.install_snapshot(chunk).await.map_err(error_text)?)
             }
             (Caller::Member(_), "propose") => encode(&self.propose_here(decode_large(body).await?).await),
+            (Caller::Member(node), CAMPAIGN) => {
+                self.campaign(node).await;
+                Ok(Vec::new())
+            }
             (Caller::Newcomer, "join") => encode(&self.admit(&decode(body)?).await.map_err(error_text)?),
             (Caller::Returning(node), "return") => {
                 encode(&self.readmit(node, &decode(body)?).await.map_err(error_text)?)

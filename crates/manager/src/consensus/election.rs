@@ -4,17 +4,19 @@
 //! majority of voters is reachable and also has no leader, which members report to each other continuously. This cannot
 //! affect safety; it only delays elections.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::ServerState;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::{Inner, Leadership, RaftTiming, ballots};
+use super::network::REPLY_TIMEOUT;
+use super::{Inner, Leadership, RaftTiming, ballots, distance};
 use shimai_io::alarm::Alarm;
 use shimai_io::clock;
+use shimai_io::task::spawn;
 use shimai_model::time::Instant;
 
 /// The most idle heartbeat intervals for which lease renewals may replace heartbeats.
@@ -29,6 +31,7 @@ impl Inner {
     pub(super) fn on_leader_message(&self, node: &str, has_majority: bool, received_at: Instant) {
         *lock_time(&self.leader_contact) = has_majority.then_some(received_at);
         if has_majority {
+            self.record_majority_contact(Some(received_at));
             self.transport.on_leader_message(node);
         }
         self.tick();
@@ -57,27 +60,42 @@ impl Inner {
     }
 
     pub(super) fn last_majority_contact(&self) -> Option<Instant> {
-        let leader_contact = *lock_time(&self.leader_contact);
-        leader_contact.max(*lock_time(&self.confirmed))
+        *lock_time(&self.confirmed)
     }
 
     /// Drives the heartbeats while this member leads, since it receives none itself. Lease renewal rounds postpone the
     /// next heartbeat, but only for a while, because they replicate no entries. They reach only voters, so they
     /// postpone nothing while there are learners.
+    ///
+    /// The reply of a distant voter is already one round trip old when it arrives, so the interval is that much shorter.
     pub(super) async fn send_heartbeats(self: Arc<Self>, mut alarm: Alarm) {
         let mut leadership = self.channels.leadership.subscribe();
-        let pause = self.settings.timing.calm_heartbeat;
+        let RaftTiming { calm_heartbeat, heartbeat, .. } = self.settings.timing;
         let mut last = clock::now();
         while leadership.wait_for(Leadership::is_ours).await.is_ok() {
             let all_vote = self.raft.metrics().borrow().membership_config.membership().learner_ids().next().is_none();
-            let may_wait = all_vote && clock::now().since(last) + pause < pause * SKIPPED_HEARTBEATS_MAX;
+            let farthest = self.farthest_voter();
+            let pause = calm_heartbeat.saturating_sub(farthest).max(heartbeat);
+            let may_wait =
+                all_vote && farthest.is_zero() && clock::now().since(last) + pause < pause * SKIPPED_HEARTBEATS_MAX;
             tokio::select! {
                 () = alarm.at(clock::now() + pause) => {
                     last = clock::now();
                     self.tick();
+                    if !farthest.is_zero() || !*self.channels.has_quorum.borrow() {
+                        spawn(Arc::clone(&self).check_quorum());
+                    }
                 }
                 () = self.round_confirmed.notified(), if may_wait => {}
             }
+        }
+    }
+
+    /// Sends a heartbeat whose replies count even if they take longer than Raft's own heartbeats wait.
+    async fn check_quorum(self: Arc<Self>) {
+        let started_at = clock::now();
+        if let Ok(Ok(_)) = timeout(REPLY_TIMEOUT, self.raft.get_read_log_id()).await {
+            self.on_majority_confirmed(started_at);
         }
     }
 
@@ -86,6 +104,9 @@ impl Inner {
         let mut metrics = self.raft.metrics();
         let RaftTiming { silence: leader_timeout, heartbeat, .. } = self.settings.timing;
         let (mut published_at, mut pause) = (clock::now(), heartbeat);
+        let mut leadership = self.channels.leadership.subscribe();
+        let (mut vote, mut voted_at) = (metrics.borrow().vote, None);
+        let mut leaderless_since = None;
         loop {
             // Raft publishes metrics on every tick, unless it is waiting for its disk.
             tokio::select! {
@@ -95,6 +116,7 @@ impl Inner {
                 },
                 // A confirmation restarts the silence timeout, which saves a timer wakeup.
                 () = self.round_confirmed.notified() => {}
+                _ = leadership.changed() => {}
                 () = sleep(pause) => {}
             }
             let (is_leader, acknowledged, membership) = {
@@ -102,12 +124,18 @@ impl Inner {
                 if metrics.running_state.is_err() {
                     break;
                 }
+                if std::mem::replace(&mut vote, metrics.vote) != vote {
+                    voted_at = (!vote.is_committed()).then(clock::now);
+                }
                 let acknowledged = metrics.millis_since_quorum_ack;
                 (metrics.state == ServerState::Leader, acknowledged, Arc::clone(&metrics.membership_config))
             };
             let configurations = membership.membership().get_joint_config();
             let is_alone = configurations.iter().all(|voters| voters.iter().eq([&self.number]));
             let now = clock::now();
+            self.transport.set_distance(self.distance());
+            let leader_term = leadership.borrow_and_update().reign;
+            self.record_majority_contact(leader_term.and_then(|it| self.candidacy.started_at(it.id.term)));
             let last_contact = match is_leader {
                 true if is_alone => self.record_majority_contact(Some(now)),
                 true => self
@@ -118,25 +146,30 @@ impl Inner {
             let has_leader = left.is_some();
             pause = left.unwrap_or(heartbeat);
             self.publish_has_leader(has_leader);
-            if has_leader || self.is_suspended.load(Ordering::Acquire) {
-                self.raft.runtime_config().elect(false);
-                continue;
-            }
-            let peers = self.transport.peers();
-            let state = self.state.borrow();
-            let misses_leader = |ballot: &u64| {
-                let number = ballots::member(*ballot);
-                let name = state.members.iter().find(|(_, member)| member.number == number).map(|(name, _)| name);
-                let peer = name.and_then(|name| peers.get(name));
-                number == self.number || peer.is_some_and(|peer| peer.is_up() && !peer.has_leader)
-            };
-            let is_majority = |voters: &BTreeSet<u64>| {
-                voters.iter().filter(|ballot| misses_leader(ballot)).count() > voters.len() / 2
-            };
-            self.raft.runtime_config().elect(configurations.iter().all(is_majority));
+            leaderless_since = leaderless_since.or(Some(now)).filter(|_| !has_leader);
+            let may_campaign = leaderless_since.is_some_and(|since| self.may_campaign(configurations, since, voted_at));
+            self.raft.runtime_config().elect(may_campaign);
         }
         // Raft has stopped, so its last metrics are stale.
         self.publish_has_leader(false);
+    }
+
+    /// Whether this member may start an election now. `voted_at` is when it voted in an election that is still open.
+    fn may_campaign(&self, sets: &[BTreeSet<u64>], leaderless_since: Instant, voted_at: Option<Instant>) -> bool {
+        let (now, peers, round_trips) = (clock::now(), self.transport.peers(), self.transport.round_trips());
+        let (state, voters) = (Arc::clone(&self.state.borrow()), ballots::count(sets.iter().flatten().copied()));
+        let (mut leaderless, mut has_nearer_peer) = (BTreeMap::new(), false);
+        for (name, member) in state.members.iter().filter(|(_, member)| voters.contains_key(&member.number)) {
+            if let Some(peer) = peers.get(name).filter(|peer| peer.is_up() && !peer.has_leader) {
+                leaderless.insert(member.number, round_trips.get(&member.number).copied().unwrap_or_default());
+                has_nearer_peer |= peer.distance.is_some_and(|distance| self.is_much_nearer(distance));
+            }
+        }
+        let Some(round_trip) = distance::to_majority(sets, self.number, &leaderless) else { return false };
+        // Raft's election timeout can be shorter than the way of the votes, and a new election would void them.
+        let awaits_votes = voted_at.is_some_and(|at| now.since(at) < 2 * round_trip);
+        let yields = has_nearer_peer && now.since(leaderless_since) < 2 * round_trip + self.settings.timing.election.1;
+        !awaits_votes && !yields && !self.is_suspended.load(Ordering::Acquire)
     }
 
     fn publish_has_leader(&self, has_leader: bool) {

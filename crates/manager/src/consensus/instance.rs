@@ -60,7 +60,9 @@ impl RaftInstance {
             has_majority: channels.has_quorum.subscribe(),
             number: head.number,
             log: log.clone(),
+            candidacy: Arc::default(),
         };
+        let candidacy = Arc::clone(&network.candidacy);
         let alarm = Alarm::new().map_err(StartError::Thread)?;
         let ticks = Arc::<HeartbeatSignal>::default();
         let raft =
@@ -86,6 +88,7 @@ impl RaftInstance {
             state,
             index,
             leader_contact: Mutex::default(),
+            candidacy,
             confirmed: Mutex::default(),
             round_confirmed: Notify::new(),
             since,

@@ -11,7 +11,9 @@
 //! Not here: storage (`store`), networking (`transport`), and joining a cluster (`joining`).
 
 mod ballots;
+mod candidacy;
 mod dispatch;
+mod distance;
 mod election;
 mod instance;
 mod lost_peer;
@@ -200,7 +202,8 @@ pub(super) struct Inner {
     index: watch::Receiver<Option<u64>>,
     /// When a message from a leader with a majority was last accepted.
     leader_contact: Mutex<Option<Instant>>,
-    /// The start of the last round, heartbeat or other, in which a majority confirmed this member as leader.
+    candidacy: Arc<candidacy::Candidacy>,
+    /// When this member last had quorum. On a leader, the start of the last round that a majority confirmed.
     confirmed: Mutex<Option<Instant>>,
     /// Signals each confirming round that was not a heartbeat, since it can replace one.
     round_confirmed: Notify,

@@ -3,8 +3,11 @@
 #![expect(clippy::result_large_err, reason = "openraft defines these error types")]
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use openraft::error::{Infallible, InstallSnapshotError, NetworkError, RPCError, RaftError, Unreachable};
@@ -18,7 +21,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
+use super::candidacy::Candidacy;
 use super::{RaftTiming, ballots, lane_for};
 use crate::store::{LogStore, Types};
 use crate::transport::{CallError, Transport};
@@ -40,6 +45,7 @@ pub(super) struct Network {
     /// This member's number. Its store, `log`, replies for its additional ballots.
     pub(super) number: u64,
     pub(super) log: LogStore,
+    pub(super) candidacy: Arc<Candidacy>,
 }
 
 /// An AppendEntries request, with the leader's view of its connectivity.
@@ -61,11 +67,13 @@ pub(super) struct Append {
 pub(super) struct BallotClient {
     network: Network,
     target: u64,
-    pending: Option<PendingAppend>,
+    pending: Vec<PendingAppend>,
+    /// Whether the client has sent an AppendEntries request. Raft makes a new client for each confirmation of its leadership.
+    is_used: bool,
 }
 
-/// An AppendEntries request in flight. Raft resends entries after one heartbeat interval, which large entries or a slow
-/// disk would always exceed. So a repeated request waits for the reply to the first.
+/// An AppendEntries request in flight. Raft resends entries after one heartbeat interval, which large entries, a slow
+/// disk or a distant member would always exceed. So a repeated request waits for the reply to the first.
 #[derive(Debug)]
 struct PendingAppend {
     vote: Vote<u64>,
@@ -77,19 +85,22 @@ struct PendingAppend {
 /// The timeout after which entries are really sent again.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The timeout for a vote, and for a confirmation of the leader.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
 type RaftRpcError<E = Infallible> = RPCError<u64, EmptyNode, RaftError<u64, E>>;
 
 impl RaftNetworkFactory<Types> for Network {
     type Network = BallotClient;
 
     async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> BallotClient {
-        BallotClient { network: self.clone(), target, pending: None }
+        BallotClient { network: self.clone(), target, pending: Vec::new(), is_used: false }
     }
 }
 
 impl Clone for BallotClient {
     fn clone(&self) -> Self {
-        Self { network: self.network.clone(), target: self.target, pending: None }
+        Self { network: self.network.clone(), target: self.target, pending: Vec::new(), is_used: false }
     }
 }
 
@@ -117,6 +128,63 @@ impl BallotClient {
         let is_recipient_silent =
             last_contact.is_none_or(|last_contact| clock::now().since(last_contact) >= self.network.timing.silence);
         encode(&Append { request, has_majority: *self.network.has_majority.borrow(), is_recipient_silent })
+    }
+
+    /// Sends the entries up to `last` unless they are in flight already, and returns the first reply that covers any of them.
+    async fn replicate(
+        &mut self,
+        mut request: AppendEntriesRequest<Types>,
+        last: LogId<u64>,
+    ) -> Result<AppendEntriesResponse<u64>, RaftRpcError> {
+        let (vote, before) = (request.vote, request.prev_log_id);
+        // If the follower's last entry is in this log too, it has all earlier ones.
+        let stored = self.network.candidacy.last_entry(vote.leader_id().term, self.target);
+        if stored > before && stored.is_some_and(|entry| self.network.log.contains(entry)) {
+            request.entries.retain(|entry| Some(entry.log_id) > stored);
+            if request.entries.is_empty() {
+                return Ok(AppendEntriesResponse::Success);
+            }
+            request.prev_log_id = stored;
+        }
+        // The follower still needs heartbeats while entries are in flight.
+        let heartbeat = AppendEntriesRequest { entries: Vec::new(), ..request };
+        self.pending.retain(|it| it.vote == vote && it.before <= before && before < Some(it.last) && it.last <= last);
+        let is_repeated = self.pending.iter().any(|pending| pending.last == last);
+        if !is_repeated {
+            let reply = spawn(self.clone().send_entries(request));
+            self.pending.push(PendingAppend { vote, before, last, reply });
+        }
+        let (heartbeat, client) = (self.encode_append::<Infallible>(heartbeat)?, self.clone());
+        let keepalive = async {
+            if is_repeated {
+                let reply = client
+                    .send_request::<AppendEntriesResponse<u64>, Infallible>("append", heartbeat, REPLY_TIMEOUT)
+                    .await;
+                if let Ok(higher @ AppendEntriesResponse::HigherVote(_)) = reply {
+                    return higher;
+                }
+            }
+            std::future::pending().await
+        };
+        let first_reply = poll_fn(|context| {
+            let requests = self.pending.iter_mut().enumerate();
+            let mut polled =
+                requests.map(|(index, it)| Pin::new(&mut it.reply).poll(context).map(|reply| (index, reply)));
+            polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        });
+        let (index, reply) = tokio::select! {
+            first = first_reply => first,
+            higher = keepalive => return Ok(higher),
+        };
+        let answered = self.pending.remove(index);
+        match reply.unwrap_or_else(|error| Err(RPCError::Network(NetworkError::new(&error)))) {
+            Ok(AppendEntriesResponse::Success) if answered.last < last => {
+                Ok(AppendEntriesResponse::PartialSuccess(Some(answered.last)))
+            }
+            // The conflict is about another entry than the one that Raft now asks about.
+            Ok(AppendEntriesResponse::Conflict) if answered.before != before => Err(not_ready_error()),
+            reply => reply,
+        }
     }
 
     /// Sends entries. A configuration is encoded on another thread, so that heartbeats and lease renewals do not wait for it.
@@ -211,37 +279,16 @@ impl RaftNetwork<Types> for BallotClient {
             self.check_local_store(&request.vote, last.or(request.prev_log_id))?;
             return Ok(AppendEntriesResponse::Success);
         }
-        let Some(last) = last else {
-            return self.send_request("append", self.encode_append(request)?, option.hard_ttl()).await;
-        };
-        // The follower still needs heartbeats while entries are in flight.
-        let heartbeat = AppendEntriesRequest { entries: Vec::new(), ..request };
-        let (vote, before) = (request.vote, request.prev_log_id);
-        let is_same = |pending: &PendingAppend| (pending.vote, pending.before, pending.last) == (vote, before, last);
-        let is_repeated = self.pending.as_ref().is_some_and(is_same);
-        if !is_repeated {
-            let reply = spawn(self.clone().send_entries(request));
-            self.pending = Some(PendingAppend { vote, before, last, reply });
-        }
-        let (heartbeat, client) = (self.encode_append(heartbeat)?, self.clone());
-        let keepalive = async {
-            if is_repeated {
-                let last_contact = client
-                    .send_request::<AppendEntriesResponse<u64>, Infallible>("append", heartbeat, option.hard_ttl())
-                    .await;
-                if let Ok(higher @ AppendEntriesResponse::HigherVote(_)) = last_contact {
-                    return higher;
-                }
+        // A confirmation waits for a distant member. Replication does not, because the next entries would queue behind the request.
+        let is_confirmation = !std::mem::replace(&mut self.is_used, true) && last.is_none();
+        let limit = if is_confirmation { REPLY_TIMEOUT } else { option.hard_ttl() };
+        let reply = async {
+            match last {
+                Some(last) => self.replicate(request, last).await,
+                None => self.send_request("append", self.encode_append::<Infallible>(request)?, REPLY_TIMEOUT).await,
             }
-            std::future::pending().await
         };
-        let pending = self.pending.as_mut().expect("a call is pending at this point");
-        let reply = tokio::select! {
-            reply = &mut pending.reply => reply,
-            higher = keepalive => Ok(Ok(higher)),
-        };
-        self.pending = None;
-        reply.unwrap_or_else(|error| Err(RPCError::Network(NetworkError::new(&error))))
+        timeout(limit, reply).await.unwrap_or_else(|error| Err(RPCError::Network(NetworkError::new(&error))))
     }
 
     async fn install_snapshot(
@@ -260,12 +307,19 @@ impl RaftNetwork<Types> for BallotClient {
         self.send_request("snapshot", body, option.hard_ttl()).await
     }
 
-    async fn vote(&mut self, request: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, RaftRpcError> {
+    async fn vote(&mut self, request: VoteRequest<u64>, _: RPCOption) -> Result<VoteResponse<u64>, RaftRpcError> {
         if self.is_own() {
             self.check_local_store(&request.vote, request.last_log_id)?;
             return Ok(VoteResponse { vote: request.vote, vote_granted: true, last_log_id: request.last_log_id });
         }
-        self.send_request("vote", encode(&request)?, option.hard_ttl()).await
+        let term = request.vote.leader_id().term;
+        self.network.candidacy.on_request(term, clock::now());
+        let body = encode::<Infallible>(&request)?;
+        let reply = self.send_request::<VoteResponse<u64>, Infallible>("vote", body, REPLY_TIMEOUT).await?;
+        if let Some(last_entry) = reply.last_log_id.filter(|_| reply.vote_granted) {
+            self.network.candidacy.on_granted(term, self.target, last_entry);
+        }
+        Ok(reply)
     }
 
     fn backoff(&self) -> Backoff {

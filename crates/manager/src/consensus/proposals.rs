@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use tokio::time::{Instant as Deadline, sleep, timeout, timeout_at};
+use tokio::task::JoinSet;
+use tokio::time::{Instant as Deadline, timeout, timeout_at};
 
 use super::{CallError, Inner, lane_for};
 use shimai_cluster::log_command::check_proposal;
 use shimai_cluster::state::{Entry, Refusal};
 use shimai_io::clock;
+use shimai_io::task::boxed;
 
 /// The timeout for a proposal, after which its outcome is reported as unknown.
 pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,22 +49,30 @@ pub enum ConfirmError {
 impl Inner {
     pub(super) async fn confirm(self: Arc<Self>, limit: Duration) -> Result<(), ConfirmError> {
         let deadline = Deadline::now() + limit;
+        // A round may be stuck on a failed path. Another is equally valid, since it also starts after the call.
+        let (mut rounds, interval) = (JoinSet::new(), self.settings.timing.heartbeat * 5 / 4);
         loop {
-            let started_at = clock::now();
-            // A round times out after one heartbeat. A retry is equally valid, since it also starts after the call.
-            match timeout_at(deadline, self.raft.ensure_linearizable()).await {
-                Ok(Ok(_)) => {
+            let (raft, started_at) = (self.raft.clone(), clock::now());
+            rounds.spawn(boxed(async move { raft.ensure_linearizable().await.map(|_| started_at) }));
+            let outcome = async {
+                while let Some(round) = rounds.join_next().await {
+                    match round {
+                        Ok(Ok(started_at)) => return Some(started_at),
+                        Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) => {}
+                        _ => return None,
+                    }
+                }
+                std::future::pending().await
+            };
+            match timeout_at(deadline.min(Deadline::now() + interval), outcome).await {
+                Ok(Some(started_at)) => {
                     self.on_majority_confirmed(started_at);
                     return self.catch_up(deadline).await;
                 }
-                Ok(Err(RaftError::APIError(openraft::error::CheckIsLeaderError::QuorumNotEnough(_)))) => {}
-                Ok(Err(_)) => return Err(ConfirmError::NotLeader),
-                Err(_) => return Err(ConfirmError::NoMajority),
+                Ok(None) => return Err(ConfirmError::NotLeader),
+                Err(_) if Deadline::now() >= deadline => return Err(ConfirmError::NoMajority),
+                Err(_) => {}
             }
-            if Deadline::now() >= deadline {
-                return Err(ConfirmError::NoMajority);
-            }
-            sleep(self.settings.timing.heartbeat / 4).await;
         }
     }
 

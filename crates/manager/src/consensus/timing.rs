@@ -39,6 +39,11 @@ impl RaftTiming {
         silence: Duration::from_millis(100),
     };
 
+    /// The longest round-trip time at which a leader can rely on a voter. It leaves as much time again for the next heartbeat.
+    pub(crate) fn round_trip_max(self) -> Duration {
+        self.silence / 2
+    }
+
     pub(super) fn raft_config(self) -> Result<openraft::Config, StartError> {
         let Self { election: (shortest, longest), heartbeat, .. } = self;
         let milliseconds = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);

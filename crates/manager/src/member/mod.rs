@@ -269,7 +269,11 @@ impl MemberTask {
                 Some(report) = reports.recv() => member.on_fencing(report),
                 Ok(()) = states.changed() => {}
                 Ok(()) = leaders.changed() => member.on_leader(&clone_watched(&mut leaders)),
-                Ok(()) = quorum.changed() => member.on_quorum(clone_watched(&mut quorum)),
+                Ok(()) = quorum.changed() => {
+                    // Quorum triggers a lease renewal, which must go to the current leader.
+                    member.on_leader(&clone_watched(&mut leaders));
+                    member.on_quorum(clone_watched(&mut quorum));
+                }
                 () = alarm.at(deadline) => {}
             }
             for turn in 0..=QUEUED_EVENTS_MAX {

@@ -52,6 +52,11 @@ impl LogStore {
         log.vote.is_some_and(|own| own.leader_id() == vote.leader_id()) && entry.is_none_or(is_durable)
     }
 
+    /// Whether the log has this entry, and has not purged it.
+    pub(crate) fn contains(&self, entry: LogId<u64>) -> bool {
+        lock_ignoring_poison(&self.shared.log).entries.get(&entry.index).is_some_and(|it| it.log_id == entry)
+    }
+
     /// Whether any entry from `index` on matches `matches`.
     pub(crate) fn any_since(&self, index: u64, matches: impl Fn(&Entry) -> bool) -> bool {
         let log = lock_ignoring_poison(&self.shared.log);

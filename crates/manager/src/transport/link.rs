@@ -1,6 +1,6 @@
 //! One outgoing connection to a member, which reconnects whenever it ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -11,11 +11,13 @@ use rustls::pki_types::ServerName;
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant as Deadline, sleep, timeout};
+use tokio::time::{Instant as Deadline, sleep, sleep_until, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::handshake::{Hello, Rejection};
+use super::ping::{self, PingReply};
+use super::round_trip::RoundTrips;
 use super::{
     Frame, FrameKind, HANDSHAKE_TIMEOUT, Lane, PathState, PathStatus, PeerLinkStatus, TransportShared, frame,
     lock_ignoring_poison,
@@ -93,7 +95,10 @@ struct TransportLinkState {
     /// When the first request since the last reply was queued.
     requested_at: Option<Instant>,
     last_contact: Option<Instant>,
-    has_leader: bool,
+    /// The reply to the last ping on the current connection.
+    reported: PingReply,
+    /// Kept while the link is down.
+    round_trips: Option<RoundTrips>,
 }
 
 impl MemberLink {
@@ -109,13 +114,15 @@ impl MemberLink {
                 queue,
                 requested_at,
                 last_contact,
-                has_leader: false,
+                reported: PingReply::default(),
+                round_trips: None,
             }),
         }
     }
 
     /// Whether a request has gone unanswered for longer than `reply_timeout`, so that another path is preferable.
     pub(super) fn is_stalled(&self, reply_timeout: Duration) -> bool {
+        let reply_timeout = reply_timeout + self.round_trip().unwrap_or_default();
         lock_ignoring_poison(&self.link_state)
             .requested_at
             .is_some_and(|requested_at| clock::now().since(requested_at) > reply_timeout)
@@ -128,6 +135,11 @@ impl MemberLink {
         if link_state.queue.is_some() && link_state.requested_at.is_none() {
             link_state.last_contact = Some(clock::now());
         }
+    }
+
+    /// The estimated round-trip time, if the link has ever been up.
+    pub(super) fn round_trip(&self) -> Option<Duration> {
+        lock_ignoring_poison(&self.link_state).round_trips.as_ref().map(RoundTrips::estimate)
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -151,7 +163,8 @@ impl MemberLink {
             since: link_state.since,
         });
         status.last_contact = status.last_contact.max(link_state.last_contact);
-        status.has_leader |= link_state.has_leader;
+        status.has_leader |= link_state.reported.has_leader;
+        status.distance = status.distance.max(link_state.reported.distance);
     }
 
     /// Keeps the link connected, reconnecting with exponential backoff.
@@ -179,7 +192,7 @@ impl MemberLink {
             link_state.since = if was_up { clock::now() } else { link_state.since };
             link_state.state = state;
         }
-        (link_state.queue, link_state.requested_at, link_state.has_leader) = (None, None, false);
+        (link_state.queue, link_state.requested_at, link_state.reported) = (None, None, PingReply::default());
         was_up
     }
 
@@ -191,6 +204,7 @@ impl MemberLink {
         (link_state.state, link_state.since, link_state.queue) =
             (PathState::Up { round_trip }, clock::now(), Some(queue));
         link_state.last_contact = Some(link_state.since);
+        link_state.round_trips.get_or_insert(RoundTrips::new(round_trip)).record(round_trip);
     }
 
     /// Connects, and exchanges requests and replies until the connection fails.
@@ -290,17 +304,9 @@ impl MemberLink {
         };
         let mut has_leader = shared.has_leader.subscribe();
         loop {
-            let (reply, response) = oneshot::channel();
             let requested_at = clock::now();
-            let replied = timeout(reply_timeout, async {
-                queue.send(Outgoing { topic: "ping".into(), body: Vec::new(), reply }).await.ok();
-                response.await
-            });
-            let Ok(Ok(Ok(body))) = replied.await else { return LinkError::TimedOut(reply_timeout) };
-            {
-                let mut link_state = lock_ignoring_poison(&self.link_state);
-                link_state.state = PathState::Up { round_trip: clock::now().since(requested_at) };
-                link_state.has_leader = body == [1];
+            if self.ping(queue, shared, reply_timeout).await.is_none() {
+                return LinkError::TimedOut(reply_timeout);
             }
             let is_idle = *has_leader.borrow_and_update();
             let idle_interval = (shared.heartbeat * IDLE_PING_HEARTBEATS).min(PING_TIMEOUT / 2);
@@ -316,11 +322,46 @@ impl MemberLink {
         }
     }
 
+    /// Sends a ping and records the reply. Returns `None` if there is none in time.
+    ///
+    /// An election waits until the peer reports that it has no leader either. So while this member has none, a distant peer gets a
+    /// ping at every heartbeat interval, without waiting for the previous reply.
+    async fn ping(&self, queue: &mpsc::Sender<Outgoing>, shared: &TransportShared, limit: Duration) -> Option<()> {
+        let (mut unanswered, mut has_leader) = (VecDeque::new(), shared.has_leader.subscribe());
+        loop {
+            let ((reply, response), sent_at) = (oneshot::channel(), Deadline::now());
+            let request = Outgoing { topic: "ping".into(), body: ping::REQUEST.to_vec(), reply };
+            timeout(limit, queue.send(request)).await.ok()?.ok()?;
+            unanswered.push_back((sent_at, response));
+            let is_distant = self.lane == Lane::Urgent && self.round_trip() > Some(shared.heartbeat);
+            loop {
+                let Some((oldest, response)) = unanswered.front_mut() else { return Some(()) };
+                let next_is_due = async {
+                    sleep_until(sent_at + shared.heartbeat).await;
+                    has_leader.wait_for(|has_leader| !has_leader).await.is_ok()
+                };
+                let body = tokio::select! {
+                    body = timeout_at(*oldest + limit, response) => body.ok()?.ok()?.ok()?,
+                    true = next_is_due, if is_distant => break,
+                };
+                self.on_ping_reply(PingReply::decode(&body), oldest.elapsed());
+                unanswered.pop_front();
+            }
+        }
+    }
+
+    fn on_ping_reply(&self, reply: PingReply, round_trip: Duration) {
+        let mut link_state = lock_ignoring_poison(&self.link_state);
+        (link_state.state, link_state.reported) = (PathState::Up { round_trip }, reply);
+        link_state.round_trips.iter_mut().for_each(|round_trips| round_trips.record(round_trip));
+    }
+
     /// How much longer the next ping can wait, given the last one at `requested_at`. Replies to other requests also count as
     /// signs of life.
     fn ping_delay(&self, requested_at: Instant, pause: Duration) -> Option<Duration> {
         let link_state = lock_ignoring_poison(&self.link_state);
         let due = (link_state.last_contact? + pause).min(requested_at + ROUND_TRIP_AGE_MAX);
-        Some(due.since(clock::now())).filter(|rest| link_state.has_leader && !rest.is_zero())
+        let is_rising = link_state.round_trips.as_ref().is_some_and(RoundTrips::is_rising);
+        Some(due.since(clock::now())).filter(|rest| link_state.reported.has_leader && !is_rising && !rest.is_zero())
     }
 }

@@ -16,6 +16,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::handshake::{Hello, Rejection};
 use super::link::LinkError;
+use super::ping::PingReply;
 use super::{
     Caller, Frame, FrameKind, HANDSHAKE_TIMEOUT, IncomingRequest, TransportShared, frame, lock_ignoring_poison,
 };
@@ -195,7 +196,8 @@ async fn serve_requests(
             let request = Frame::read(&mut reader, frame::MESSAGE_BYTES_MAX).await?;
             if request.topic == "ping" {
                 let has_leader = *shared.has_leader.borrow();
-                let _ = replies.send(reply(request.id, Ok(vec![u8::from(has_leader)])));
+                let distance = *lock_ignoring_poison(&shared.distance);
+                let _ = replies.send(reply(request.id, Ok(PingReply { has_leader, distance }.encode(&request.body))));
                 continue;
             }
             let (shared, replies, caller) = (Arc::clone(shared), replies.clone(), Caller::Member(node.to_owned()));

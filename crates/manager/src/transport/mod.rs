@@ -11,6 +11,8 @@ mod frame;
 mod handshake;
 mod link;
 mod listener;
+mod ping;
+mod round_trip;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -139,6 +141,8 @@ pub(super) struct PeerLinkStatus {
     pub(super) last_contact: Option<Instant>,
     /// Whether the member reports that it is, or follows, a healthy leader.
     pub(super) has_leader: bool,
+    /// The round-trip time to a majority of the votes that the member reports, while it is connected.
+    pub(super) distance: Option<Duration>,
 }
 
 impl PeerLinkStatus {
@@ -186,6 +190,8 @@ struct TransportShared {
     /// Whether the voters have continued in a membership epoch that excludes this member.
     is_superseded: watch::Sender<bool>,
     has_leader: watch::Sender<bool>,
+    /// The round-trip time from this member to a majority of the votes.
+    distance: Mutex<Option<Duration>>,
     heartbeat_signal: Arc<HeartbeatSignal>,
     inbox: mpsc::Sender<IncomingRequest>,
 }
@@ -219,6 +225,7 @@ impl Transport {
             rejected_callers: Mutex::default(),
             is_superseded,
             has_leader: watch::Sender::new(false),
+            distance: Mutex::default(),
             heartbeat_signal: Arc::default(),
             inbox,
         });
@@ -318,6 +325,20 @@ impl Transport {
     /// The status of all other members, by name.
     pub(super) fn peers(&self) -> BTreeMap<String, PeerLinkStatus> {
         lock_ignoring_poison(&self.peers).iter().map(|(name, peer)| (name.clone(), peer.status())).collect()
+    }
+
+    /// The estimated round-trip time to each member that was ever reached, by number, on the path that requests take.
+    pub(super) fn round_trips(&self) -> BTreeMap<u64, Duration> {
+        let round_trip = |peer: &Peer| {
+            let measured = peer.links.iter().filter(|link| link.lane == Lane::Urgent && link.round_trip().is_some());
+            Some((peer.member.number, measured.min_by_key(|link| !link.is_connected())?.round_trip()?))
+        };
+        lock_ignoring_poison(&self.peers).values().filter_map(round_trip).collect()
+    }
+
+    /// Sets the distance that ping replies report to the peers.
+    pub(super) fn set_distance(&self, distance: Option<Duration>) {
+        *lock_ignoring_poison(&self.shared.distance) = distance;
     }
 
     /// Whether any connection to a member is up, in either lane. If none is, a request fails without being sent.

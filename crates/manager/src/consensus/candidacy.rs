@@ -1,0 +1,70 @@
+//! What this member has learned in its latest election, which saves a new leader several round trips.
+//!
+//! openraft finds the end of a follower's log by sending it old entries, and knows of a majority only after the first reply. The
+//! votes have already shown both.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use openraft::LogId;
+
+use shimai_model::time::Instant;
+
+/// The record of this member's latest election.
+#[derive(Debug, Default)]
+pub(super) struct Candidacy(Mutex<Option<Election>>);
+
+#[derive(Debug)]
+struct Election {
+    term: u64,
+    started_at: Instant,
+    /// The last log entry of each ballot that has granted its vote.
+    last_entries: BTreeMap<u64, LogId<u64>>,
+}
+
+impl Candidacy {
+    /// Records that a vote request is about to be sent.
+    pub(super) fn on_request(&self, term: u64, now: Instant) {
+        let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if latest.as_ref().is_none_or(|election| election.term < term) {
+            *latest = Some(Election { term, started_at: now, last_entries: BTreeMap::new() });
+        }
+    }
+
+    pub(super) fn on_granted(&self, term: u64, ballot: u64, last_entry: LogId<u64>) {
+        self.in_term(term, |election| election.last_entries.insert(ballot, last_entry));
+    }
+
+    /// When the first vote request of `term` was sent. Every vote was granted after that.
+    pub(super) fn started_at(&self, term: u64) -> Option<Instant> {
+        self.in_term(term, |election| Some(election.started_at))
+    }
+
+    /// The last durable entry of a ballot when it voted. No leader of an earlier term can remove it since.
+    pub(super) fn last_entry(&self, term: u64, ballot: u64) -> Option<LogId<u64>> {
+        self.in_term(term, |election| election.last_entries.get(&ballot).copied())
+    }
+
+    fn in_term<T>(&self, term: u64, work: impl FnOnce(&mut Election) -> Option<T>) -> Option<T> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_mut().filter(|it| it.term == term).and_then(work)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn votes_count_only_for_their_own_term() {
+        let (candidacy, start, entry) = (Candidacy::default(), Instant::default(), LogId::default());
+        candidacy.on_request(4, start);
+        candidacy.on_request(4, start + Duration::from_secs(1));
+        candidacy.on_granted(4, 2, entry);
+        assert_eq!((candidacy.started_at(4), candidacy.last_entry(4, 2)), (Some(start), Some(entry)));
+        candidacy.on_request(5, start);
+        candidacy.on_granted(4, 2, entry);
+        assert_eq!((candidacy.started_at(4), candidacy.last_entry(5, 2)), (None, None));
+    }
+}
