@@ -47,7 +47,8 @@ impl RaftInstance {
         };
         let heartbeat = settings.timing.heartbeat;
         let superseded = channels.is_superseded.clone();
-        let (transport, requests) = Transport::start(tls, local_identity, &settings.listen, heartbeat, superseded)?;
+        let (transport, requests) =
+            Transport::start(tls, local_identity, &settings.listen, heartbeat, superseded, log.is_stalled())?;
         let transport = Arc::new(transport);
         let (state, index) = (machine.state(), machine.index());
         let (members, directory) = watch::channel(BTreeMap::new());

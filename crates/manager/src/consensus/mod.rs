@@ -498,7 +498,15 @@ impl Consensus {
     pub fn failure(&self) -> Option<String> {
         let inner = self.inner();
         let of_store = inner.channels.store_failure.borrow().clone();
+        let of_store = of_store.or_else(|| {
+            self.is_store_stalled().then(|| "the state directory of this node does not respond".to_owned())
+        });
         of_store.or_else(|| inner.raft.metrics().borrow().running_state.as_ref().err().map(ToString::to_string))
+    }
+
+    /// Whether a write to the log is overdue. The other members cannot reach this one until it completes.
+    pub(crate) fn is_store_stalled(&self) -> bool {
+        *self.inner().log.is_stalled().borrow()
     }
 
     /// The cause, once this member's store has failed. The member has then closed its connections, and takes part again only

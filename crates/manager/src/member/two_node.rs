@@ -271,7 +271,7 @@ impl MemberTask {
             is_leading: self.has_quorum && self.controller.is_leading(),
             charter: self.consensus.charter(),
             means: self.two_node.tiebreaker,
-            is_vetoed: self.is_vetoed() || self.has_store_failed(),
+            is_vetoed: self.is_vetoed() || self.has_store_failed() || self.consensus.is_store_stalled(),
         };
         let (now, mut actions) = (clock::now(), Vec::new());
         self.two_node.pair.handle(now, view, event, &mut actions);

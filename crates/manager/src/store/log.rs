@@ -6,11 +6,14 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
     EntryPayload, ErrorSubject, ErrorVerb, LogId, LogState, OptionalSend, RaftLogReader, StorageError, Vote,
 };
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::journal::{Journal, LogChange, LogEntry};
 use super::{LogShared, Types, create_folder, lock_folder, lock_ignoring_poison};
@@ -23,6 +26,9 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// A configuration with more resources and constraints than this is sent in a batch of its own, without being measured.
 const ELEMENTS_MEASURED_MAX: usize = 100;
+
+/// The time after which a write counts as stalled. A takeover follows about two seconds later.
+const STALL_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// A handle to the Raft log. All clones share one log.
 #[derive(Clone, Debug)]
@@ -66,7 +72,7 @@ impl LogStore {
     /// Makes changes durable on a blocking thread, and then applies them in memory.
     async fn write(&self, changes: Vec<LogChange>) -> io::Result<()> {
         let shared = Arc::clone(&self.shared);
-        let written = spawn_blocking(move || {
+        let mut written = spawn_blocking(move || {
             let is_purge = matches!(changes[..], [LogChange::Purge(_)]);
             let mut journal = lock_ignoring_poison(&shared.journal);
             shared.repair(&mut journal)?;
@@ -80,7 +86,23 @@ impl LogStore {
             shared.is_large.store(journal.is_large(), Ordering::Relaxed);
             Ok(())
         });
-        written.await.unwrap_or_else(|error| Err(io::Error::other(error)))
+        // With two timeouts, a pause of this process does not look like a stalled disk.
+        for _ in 0..2 {
+            if let Ok(result) = timeout(STALL_TIMEOUT / 2, &mut written).await {
+                return result.unwrap_or_else(|error| Err(io::Error::other(error)));
+            }
+        }
+        self.shared.is_stalled.send_replace(true);
+        let dir = self.shared.dir.display();
+        tracing::error!("a write to {dir} has not completed in {STALL_TIMEOUT:?}; this node is offline until it does");
+        let result = written.await;
+        self.shared.is_stalled.send_replace(false);
+        result.unwrap_or_else(|error| Err(io::Error::other(error)))
+    }
+
+    /// Watches whether a write is stalled. Raft does nothing else while it waits for a write.
+    pub(crate) fn is_stalled(&self) -> watch::Receiver<bool> {
+        self.shared.is_stalled.subscribe()
     }
 
     /// Whether the log should be compacted because of its size.

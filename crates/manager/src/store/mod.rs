@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use openraft::{CommittedLeaderId, EmptyNode, EntryPayload, LogId, Membership, Vote};
 use serde::de::DeserializeOwned;
 use thiserror::Error;
+use tokio::sync::watch;
 
 pub(crate) use directory::{DirectoryLock, create as create_folder, lock as lock_folder, remove, replace};
 use end_mark::{EndMark, MarkState as Mark};
@@ -120,6 +121,8 @@ struct LogShared {
     dir: PathBuf,
     /// [`Journal::is_large`], for readers that must not wait for a write.
     is_large: AtomicBool,
+    /// Whether the write in progress is overdue.
+    is_stalled: watch::Sender<bool>,
     /// Locked before `log`, and held for the whole of a write.
     journal: Mutex<Journal>,
     log: Mutex<MemoryLog>,
@@ -229,6 +232,7 @@ impl Store {
         let shared = LogShared {
             dir: dir.to_owned(),
             is_large: journal.is_large().into(),
+            is_stalled: watch::Sender::new(false),
             journal: Mutex::new(journal),
             log: Mutex::new(log),
             lock: Mutex::new(Some(lock)),

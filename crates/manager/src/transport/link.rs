@@ -77,6 +77,8 @@ pub(super) enum LinkError {
     PeerRejected(Rejection),
     #[error("the member sent an invalid message")]
     Malformed,
+    #[error("the state directory of this node does not respond")]
+    Stalled,
 }
 
 /// The outgoing connection to one address of a member, for one lane.

@@ -147,6 +147,10 @@ async fn serve_member(
     first: &Frame,
     is_member: &AtomicBool,
 ) -> Result<(), LinkError> {
+    let mut is_stalled = shared.is_stalled.clone();
+    if *is_stalled.borrow_and_update() {
+        return Err(LinkError::Stalled);
+    }
     let hello: Hello = serde_json::from_slice(&first.body).map_err(|_| LinkError::Malformed)?;
     let known = certificate.filter(|certificate| is_valid_for(certificate, &hello.node));
     let fingerprint = known.map(|certificate| fingerprint(&certificate));
@@ -176,6 +180,7 @@ async fn serve_member(
     };
     tokio::select! {
         ended = serve_requests(shared, stream, &hello.node) => ended,
+        Ok(()) = is_stalled.changed() => Err(LinkError::Stalled),
         rejection = removal => Err(LinkError::PeerRejected(rejection)),
     }
 }

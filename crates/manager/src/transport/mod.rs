@@ -189,6 +189,9 @@ struct TransportShared {
     rejected_callers: Mutex<BTreeMap<String, RejectedCaller>>,
     /// Whether the voters have continued in a membership epoch that excludes this member.
     is_superseded: watch::Sender<bool>,
+    /// Whether this member's log is stalled. It then serves no member and sends only pings, so that the others declare it lost
+    /// and its leases expire.
+    is_stalled: watch::Receiver<bool>,
     has_leader: watch::Sender<bool>,
     /// The round-trip time from this member to a majority of the votes.
     distance: Mutex<Option<Duration>>,
@@ -213,6 +216,7 @@ impl Transport {
         listen: &[SocketAddr],
         heartbeat: Duration,
         is_superseded: watch::Sender<bool>,
+        is_stalled: watch::Receiver<bool>,
     ) -> Result<(Self, mpsc::Receiver<IncomingRequest>), SocketError> {
         let (inbox, requests) = mpsc::channel(INBOX_MAX);
         let directory = MemberDirectory { epoch: local_identity.epoch, ..MemberDirectory::default() };
@@ -224,6 +228,7 @@ impl Transport {
             incarnations: Mutex::default(),
             rejected_callers: Mutex::default(),
             is_superseded,
+            is_stalled,
             has_leader: watch::Sender::new(false),
             distance: Mutex::default(),
             heartbeat_signal: Arc::default(),
@@ -306,6 +311,9 @@ impl Transport {
         let peers = lock_ignoring_poison(&self.peers);
         let unreachable = |why: String| CallError::Unreachable { node: node.to_owned(), why };
         let peer = peers.get(node).ok_or_else(|| unreachable("it is not a member".into()))?;
+        if *self.shared.is_stalled.borrow() {
+            return Err(unreachable(link::LinkError::Stalled.to_string()));
+        }
         let stall_timeout = 2 * self.shared.heartbeat;
         let mut links: Vec<&Arc<MemberLink>> = peer.links.iter().filter(|link| link.lane == lane).collect();
         links.sort_by_key(|link| link.is_stalled(stall_timeout));
