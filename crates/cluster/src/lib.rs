@@ -45,6 +45,7 @@ pub mod storage;
 pub mod template;
 pub mod volume_definitions;
 mod volume_users;
+pub mod voting;
 
 use configuration::{Configuration, NoQuorum};
 use plan::Plan;

@@ -88,7 +88,7 @@ pub struct ClusterState {
     pub members: BTreeMap<String, Member>,
     /// Members that are about to leave. They keep their vote until the removal is committed.
     pub leaving: BTreeSet<String>,
-    /// The configured votes of members that have more than one.
+    /// The votes that an operator has set. [`crate::voting`] chooses those of the other members.
     #[serde(default)]
     pub votes: BTreeMap<String, usize>,
     /// The highest member number ever assigned.

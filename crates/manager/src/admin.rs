@@ -29,6 +29,7 @@ use shimai_cluster::limits;
 use shimai_cluster::report::status_text;
 use shimai_cluster::report::timeline::TimelineEvent;
 use shimai_cluster::state::{Entry, Refusal, Revision};
+use shimai_cluster::voting::VotingChange;
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
 
@@ -132,6 +133,9 @@ impl Manager {
         progress: &'a Progress,
     ) -> Boxed<'a, Result<String, AdminError>> {
         Box::pin(async move {
+            if let Some(change) = commands::voting_change(arguments) {
+                return self.change_voting(change).await;
+            }
             for _ in 0..ATTEMPTS_MAX {
                 let state = self.consensus.state().borrow().clone();
                 let written = effective::written(&state);
@@ -254,8 +258,10 @@ impl Manager {
             }
             AdminOperation::Status { words: arguments } => text_outcome(self.status(&arguments)),
             AdminOperation::Why { service } => text_outcome(self.why(&service).unwrap_or_default()),
-            AdminOperation::Votes { is_explained } => text_outcome(self.votes(is_explained)),
-            AdminOperation::Weigh { node, votes } => text_outcome(self.set_votes(node, votes).await?),
+            AdminOperation::Votes { is_explained } => text_outcome(self.quorum_report(is_explained)),
+            AdminOperation::Weigh { node, votes } => {
+                text_outcome(self.change_voting(VotingChange::Votes { node, votes: Some(votes) }).await?)
+            }
             AdminOperation::Forecast { lost, cuts, bad_disks } => {
                 text_outcome(self.forecast(&lost, &cuts, &bad_disks).map_err(AdminError::Unfit)?)
             }
@@ -391,20 +397,6 @@ impl Manager {
     /// This member cannot admit nodes, or there are too many unused tokens.
     pub fn invite(&self, node: Option<String>) -> Result<String, AdminError> {
         Ok(self.consensus.invite(Invitation { node, lasts: TOKEN_LIFETIME })?.to_string())
-    }
-
-    /// Sets a member's votes, unless the cluster would lose quorum.
-    async fn set_votes(&self, node: String, votes: usize) -> Result<String, AdminError> {
-        let mut electorate = self.electorate(&self.consensus.latest());
-        electorate.voters.iter_mut().filter(|voter| voter.name == node).for_each(|voter| voter.votes = votes);
-        if !electorate.has_majority() {
-            return Err(AdminError::Unfit(format!(
-                "bring back the missing members first, or the cluster would lose quorum:\n{}",
-                electorate.status()
-            )));
-        }
-        self.commit(Entry::Votes { node, votes }).await?;
-        Ok(format!("After the change:\n{}", electorate.explain()))
     }
 
     /// Removes a member permanently.

@@ -34,6 +34,7 @@ mod store;
 mod tools;
 mod transport;
 mod volumes;
+mod voting;
 mod waiting;
 
 use std::collections::BTreeMap;

@@ -10,6 +10,7 @@ use crate::report::timeline::StorageKind;
 use crate::state::{ClusterState, Entry, Revision};
 use crate::status::Timestamp;
 use crate::storage::StorageEvent;
+use crate::voting::VotingChange;
 use crate::{commands, effective, limits};
 use shimai_model::text::single_line;
 
@@ -29,6 +30,7 @@ pub struct Edit<'a> {
     events: Vec<StorageEvent>,
     configuration: Option<Configuration>,
     descriptions: Vec<String>,
+    voting: Option<VotingChange>,
     level: u32,
 }
 
@@ -46,6 +48,7 @@ impl<'a> Edit<'a> {
             events,
             configuration: None,
             descriptions,
+            voting: None,
             level: 0,
         }
     }
@@ -131,6 +134,12 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
+    /// Changes the rules by which members get their votes.
+    pub fn change_voting(&mut self, change: VotingChange) {
+        self.require_safety_level();
+        self.voting = Some(change);
+    }
+
     /// Adds an event to the timeline.
     pub fn event(&mut self, kind: StorageKind, subject: &str, node: &str, detail: &str) {
         self.events.push(StorageEvent::new(kind, self.now, subject, node, detail));
@@ -140,7 +149,12 @@ impl<'a> Edit<'a> {
     #[must_use]
     pub fn into_entry(self, id: u64, node: &str) -> Option<Entry> {
         let (before, after) = (self.state.catalog(), &self.catalog);
-        if before == after && self.grants.is_empty() && self.events.is_empty() && self.configuration.is_none() {
+        if before == after
+            && self.grants.is_empty()
+            && self.events.is_empty()
+            && self.configuration.is_none()
+            && self.voting.is_none()
+        {
             return None;
         }
         let volumes = changes(&before.volumes, &after.volumes);
@@ -162,6 +176,7 @@ impl<'a> Edit<'a> {
             volumes,
             grants: self.grants,
             events: self.events,
+            voting: self.voting,
             level: self.level,
         };
         let description = limits::truncate_command(self.descriptions.join("; "));

@@ -11,6 +11,7 @@ use super::{Catalog, DiskId, Pool, Tombstone, Volume};
 use crate::log_command::LogCommand;
 use crate::state::{ClusterState, Entry, Revision};
 use crate::storage::StorageEvent;
+use crate::voting::VotingChange;
 use shimai_model::copies::CopySet;
 
 /// The name of the node attribute that carries a transaction. The attribute is never stored.
@@ -73,6 +74,8 @@ pub(crate) struct Transaction {
     /// Each resource with the version of its grant record that the change is based on.
     pub(super) grants: Vec<(String, u64, GrantChange)>,
     pub(super) events: Vec<StorageEvent>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) voting: Option<VotingChange>,
     /// The level that every member needs from this transaction on, if that is above 1.
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) level: u32,
@@ -99,6 +102,7 @@ impl Transaction {
             let members = &state.members;
             state.grants.change(resource, change, |node| members.get(node)?.incarnation);
         }
+        self.voting.iter().for_each(|change| change.apply(state));
         state.grants.raise_level(self.level);
         self.events.iter().for_each(|event| state.timeline.add_storage(event));
         let catalog: &mut Catalog = state.grants.catalog_mut();

@@ -50,6 +50,9 @@ pub struct Catalog {
     /// The disks that their nodes still have to delete.
     #[serde(with = "tombstone_list")]
     pub tombstones: BTreeMap<DiskId, Tombstone>,
+    /// The number of voters that the cluster keeps. `None` if there is no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub voters_max: Option<usize>,
 }
 
 /// A place where nodes allocate disks.

@@ -5,7 +5,9 @@ use super::admin_operation::AdminOperation;
 use super::arguments::ArgumentCursor;
 use super::draft::Draft;
 use super::error::CommandError;
+use super::table::find_command;
 use crate::state::VOTES_MAX;
+use crate::voting::VotingChange;
 
 /// A request that concerns cluster membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,10 +134,47 @@ pub(super) fn explain_votes(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result
 }
 
 pub(super) fn set_votes(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    let (node, argument) = (cursor.next("a member")?.text.to_owned(), cursor.next("a number of votes")?);
-    let votes = argument.text.parse().ok().filter(|votes| (1..=VOTES_MAX).contains(votes));
-    Ok(HandlerOutcome::Admin(AdminOperation::Weigh {
-        node,
-        votes: argument.value("votes", votes, &format!("1 to {VOTES_MAX}"))?,
+    Ok(HandlerOutcome::Admin(match read_votes(cursor)? {
+        VotingChange::Votes { node, votes: Some(votes) } => AdminOperation::Weigh { node, votes },
+        _ => AdminOperation::Votes { is_explained: true },
     }))
+}
+
+pub(super) fn limit_voters(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    read_limit(cursor)?;
+    explain_votes(draft, cursor)
+}
+
+/// The change that a valid `quorum votes` or `quorum voters` asks for. The released [`AdminOperation`] cannot express all of them,
+/// so the manager calls this first.
+#[must_use]
+pub fn voting_change(arguments: &[String]) -> Option<VotingChange> {
+    let (spec, count) = find_command(arguments).ok()?;
+    let mut cursor = ArgumentCursor::new(arguments, count, String::new());
+    let change = match spec.path {
+        "quorum votes" => read_votes(&mut cursor),
+        "quorum voters" => read_limit(&mut cursor),
+        _ => return None,
+    };
+    cursor.expect_end().and(change).ok()
+}
+
+fn read_votes(cursor: &mut ArgumentCursor<'_>) -> Result<VotingChange, CommandError> {
+    let (node, argument) = (cursor.next("a member")?.text.to_owned(), cursor.next("a number of votes")?);
+    let votes = match argument.text {
+        "auto" => Some(None),
+        text => text.parse::<usize>().ok().filter(|votes| *votes <= VOTES_MAX).map(Some),
+    };
+    Ok(VotingChange::Votes { node, votes: argument.value("votes", votes, &format!("1 to {VOTES_MAX}, 0 or auto"))? })
+}
+
+fn read_limit(cursor: &mut ArgumentCursor<'_>) -> Result<VotingChange, CommandError> {
+    let argument = cursor.next("a number of voters")?;
+    let limit = match argument.text {
+        "3" => Some(Some(3)),
+        "5" => Some(Some(5)),
+        "all" => Some(None),
+        _ => None,
+    };
+    argument.value("voters", limit, "3, 5 or all").map(VotingChange::Limit)
 }

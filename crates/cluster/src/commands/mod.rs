@@ -49,7 +49,7 @@ pub use error::{CommandError, Inapplicable};
 pub use hazard::{Hazard, hazards};
 pub use import::{ImportError, TEXT_PREFIX, import};
 pub use listing::{NODE_LIST, node_list};
-pub use membership::MembershipCommand;
+pub use membership::{MembershipCommand, voting_change};
 pub use options::{META, OptionRow, PROPERTIES};
 pub use render::{mask_secret_arguments, render, without_secrets};
 pub use safety::review;

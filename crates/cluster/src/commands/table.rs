@@ -65,8 +65,10 @@ pub const COMMANDS: &[CommandSpec] = commands! {
         "Shows the votes, the missing members, and whether this partition has quorum." "";
     "quorum explain" "" membership::explain_votes,
         "Shows the quorum status, and the effect of losing one more member." "";
-    "quorum votes" "NODE NUMBER" membership::set_votes,
-        "Gives a member 1 to 8 votes. Quorum needs more than half of all votes." "a 2";
+    "quorum votes" "NODE NUMBER|auto" membership::set_votes,
+        "Gives a member 1 to 8 votes, or none with 0. With auto, the cluster decides again. Quorum needs more than half of all votes." "a 2";
+    "quorum voters" "3|5|all" membership::limit_voters,
+        "Keeps this number of voters, and replaces one that is lost. The other members run services and hold copies without a vote." "3";
 
     "resource create" "ID AGENT|@TEMPLATE [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [clone|promotable [ID] [NAME=VALUE]...] [--group ID [--before ID|--after ID]] [--with ID] [--disabled] [--no-default-ops] [--force]"
         create::resource,

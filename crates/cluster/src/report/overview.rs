@@ -231,7 +231,7 @@ impl Overview {
             parts.push("leads".to_owned());
         }
         if !member.is_voter {
-            parts.push("has no vote yet".to_owned());
+            parts.push("has no vote".to_owned());
         }
         if member.is_leaving {
             parts.push("is leaving".to_owned());
@@ -328,7 +328,7 @@ Members:
       10.0.0.2:7780 up, 0.4 ms
   * charlie (3): arbiter, UNREACHABLE for 2 min
       10.0.0.2:7780 DOWN for 2 min: connection refused
-  * delta (4): node, has no vote yet, NEVER REACHED
+  * delta (4): node, has no vote, NEVER REACHED
 
 Rejected Connections:
   * old: it has another certificate (3.0 s ago)

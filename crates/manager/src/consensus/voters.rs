@@ -1,4 +1,4 @@
-//! Reconciles Raft's voter set with the member list.
+//! Reconciles Raft's voter set with the member list, and with the votes that `cluster::voting` chooses.
 //!
 //! The leader repeatedly finds the first difference between the two, and removes it. A change in progress therefore
 //! needs no extra state, and the next leader resumes an interrupted one. A new member starts as a learner and gets its
@@ -14,14 +14,57 @@ use std::time::Duration;
 use openraft::{ChangeMembers, EmptyNode, RaftMetrics};
 use tokio::time::{sleep, timeout};
 
-use super::{Inner, Leadership, ballots};
+use super::{Consensus, Inner, Leadership, ballots};
 use shimai_cluster::state::{ClusterState, Entry};
+use shimai_cluster::voting::{self, Votes};
+use shimai_io::clock;
 
 /// The timeout for one voter change, after which the state is examined again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A learner that lags by at most this many entries counts as caught up.
 const LAG_MAX: u64 = 16;
+
+/// The silence after which a member gets no further vote, and is not relied on in a change.
+const ABSENT_AFTER: Duration = Duration::from_millis(1500);
+
+/// The silence after which another member may get a voter's vote.
+const REPLACE_AFTER: Duration = Duration::from_secs(10);
+
+/// How long a distant leader stays, so that it completes the failover for which it was elected.
+const TRANSFER_AFTER: Duration = Duration::from_secs(5);
+
+/// The votes that the members have and should have, as one member sees them.
+#[derive(Debug)]
+pub(crate) struct VotingView {
+    pub(crate) current: Votes,
+    pub(crate) wanted: Votes,
+    /// The members that reply.
+    pub(crate) present: BTreeSet<String>,
+    /// Whether `current` is committed, and no change is in progress.
+    pub(crate) is_committed: bool,
+}
+
+impl VotingView {
+    /// Whether the member has fewer votes than it should.
+    pub(crate) fn lacks_votes(&self, name: &str) -> bool {
+        self.current.get(name) < self.wanted.get(name)
+    }
+
+    /// Whether every member has the votes that it should, except those that get them when they return.
+    pub(crate) fn is_settled(&self) -> bool {
+        let must_return = |name: &str| self.lacks_votes(name) && !self.present.contains(name);
+        self.is_committed
+            && self.wanted.iter().all(|(name, votes)| self.current.get(name) == Some(votes) || must_return(name))
+    }
+}
+
+impl Consensus {
+    /// The votes in force, and those that the rules in `state` ask for.
+    pub(crate) fn voting_view(&self, state: &ClusterState) -> VotingView {
+        self.inner().voting_view(state)
+    }
+}
 
 /// The next step towards the wanted voter set.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,10 +81,18 @@ impl Inner {
         loop {
             sleep(self.settings.timing.election.1).await;
             let _ = leadership.wait_for(Leadership::is_ours).await;
-            let step = next_step(&states.borrow_and_update(), &metrics.borrow());
+            let state = Arc::clone(&states.borrow_and_update());
+            let view = self.voting_view(&state);
+            let step = next_step(&state, &view, &metrics.borrow());
+            if step.is_none()
+                && let Some(node) = self.better_leader(&state, &view)
+            {
+                self.transfer_leadership(&node).await;
+                continue;
+            }
             let has_learners = metrics.borrow().membership_config.membership().learner_ids().next().is_some();
             match step {
-                None if !has_learners => _ = timeout(CHANGE_TIMEOUT, states.changed()).await,
+                None if !has_learners && view.is_settled() => _ = timeout(CHANGE_TIMEOUT, states.changed()).await,
                 None => {}
                 Some(VoterStep::Dismiss(node)) => {
                     // If the outcome is unknown, the next iteration shows it.
@@ -63,44 +114,89 @@ impl Inner {
         }
     }
 
+    fn voting_view(&self, state: &ClusterState) -> VotingView {
+        let is_committed = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow();
+            let stored = &metrics.membership_config;
+            stored.membership().get_joint_config().len() == 1 && *stored.log_id() <= metrics.last_applied
+        };
+        let (now, members) = (clock::now(), self.members());
+        // A leader that has just started has had no time to reach the others.
+        let elected_at = self.channels.leadership.borrow().reign.map(|leader_term| leader_term.since);
+        let (mut current, mut present, mut available) = (Votes::new(), BTreeSet::new(), BTreeSet::new());
+        for (name, member) in members {
+            let is_present = member.heard.is_some_and(|at| now.since(at) < ABSENT_AFTER);
+            let may_return = member.heard.or(elected_at).is_some_and(|at| now.since(at) < REPLACE_AFTER);
+            let is_available = (is_present || member.votes > 0 && may_return) && !has_shut_down(state, &name);
+            present.extend(is_present.then(|| name.clone()));
+            available.extend(is_available.then(|| name.clone()));
+            current.insert(name, member.votes);
+        }
+        VotingView { wanted: voting::choose(state, &current, &available), current, present, is_committed }
+    }
+
+    /// The voter that should lead instead of this member, because this one is far from the majority or is to lose its vote. Members
+    /// of earlier releases report no distance, and cannot be asked.
+    fn better_leader(&self, state: &ClusterState, view: &VotingView) -> Option<String> {
+        let (metrics, since) = (self.raft.metrics().borrow().clone(), self.channels.leadership.borrow().reign?.since);
+        let candidates = self.transport.peers().into_iter().filter_map(|(name, peer)| {
+            let matching = (*metrics.replication.as_ref()?.get(&state.members.get(&name)?.number)?)?;
+            let keeps_vote = *view.current.get(&name)? > 0 && *view.wanted.get(&name)? > 0;
+            let is_ready = peer.has_leader && Some(matching.index) == metrics.last_log_index;
+            (keeps_vote && is_ready).then_some((peer.distance?, name))
+        });
+        let (distance, node) = candidates.min()?;
+        let is_distant = self.is_much_nearer(distance) && clock::now().since(since) >= TRANSFER_AFTER;
+        // A leader that is shutting down finishes its plan.
+        let loses_vote = view.wanted.get(&self.node) == Some(&0) && !has_shut_down(state, &self.node);
+        (is_distant || loses_vote).then_some(node)
+    }
+
     fn stays_member(&self, change: &ChangeMembers<u64, EmptyNode>) -> bool {
-        matches!(change, ChangeMembers::RemoveVoters(voters) if voters.is_subset(&wanted_voters(&self.state.borrow())))
+        matches!(change, ChangeMembers::RemoveVoters(voters) if voters.is_subset(&wanted_nodes(&self.state.borrow())))
     }
 }
 
-/// The ballots of all members that are not leaving.
-fn wanted_voters(state: &ClusterState) -> BTreeSet<u64> {
-    let staying = state.members.iter().filter(|(name, _)| !state.leaving.contains(*name));
-    staying.flat_map(|(name, member)| ballots::of(member.number, state.votes_of(name))).collect()
+/// Whether the member's daemon has shut down gracefully, and has not started since.
+fn has_shut_down(state: &ClusterState, name: &str) -> bool {
+    state.status.nodes.get(name).is_some_and(|node| node.ended.is_some() && node.ended == state.start_of(name))
 }
 
-fn next_step(state: &ClusterState, metrics: &RaftMetrics<u64, EmptyNode>) -> Option<VoterStep> {
+/// The ballots that receive the log: those of all members that are not leaving. A member without a vote keeps one, as a learner.
+fn wanted_nodes(state: &ClusterState) -> BTreeSet<u64> {
+    let staying = state.members.iter().filter(|(name, _)| !state.leaving.contains(*name));
+    staying.flat_map(|(name, member)| ballots::of(member.number, state.votes_of(name).max(1))).collect()
+}
+
+fn next_step(state: &ClusterState, view: &VotingView, metrics: &RaftMetrics<u64, EmptyNode>) -> Option<VoterStep> {
     let membership = metrics.membership_config.membership();
-    let wanted_voters = wanted_voters(state);
+    let wanted_nodes = wanted_nodes(state);
+    let name_of = |ballot: &u64| {
+        state.members.iter().find(|(_, member)| member.number == ballots::member(*ballot)).map(|(name, _)| name)
+    };
+    let is_present = |ballot: &u64| name_of(ballot).is_some_and(|name| view.present.contains(name));
+    let should_vote = |ballot: &u64| name_of(ballot).and_then(|name| view.wanted.get(name)) > Some(&0);
     let known: BTreeSet<u64> = membership.nodes().map(|(number, _)| *number).collect();
     let voters = membership.get_joint_config().last()?;
     let are_few = ballots::count(voters.iter().copied()).len() <= 2;
-    let has_gone = |ballot: &u64| {
-        let found = state.members.iter().find(|(_, member)| member.number == ballots::member(*ballot));
-        let ended = found.and_then(|(name, _)| state.status.nodes.get(name)?.ended);
-        are_few && ended.is_some() && ended == found.and_then(|(_, member)| member.incarnation)
-    };
+    let has_gone = |ballot: &u64| are_few && name_of(ballot).is_some_and(|name| has_shut_down(state, name));
     if membership.get_joint_config().len() > 1 {
         // A change was interrupted in the joint configuration, so finish it.
         return Some(VoterStep::Change(ChangeMembers::ReplaceAllVoters(voters.clone())));
     }
     let surplus: BTreeSet<u64> =
-        voters.iter().filter(|number| !wanted_voters.contains(number) || has_gone(number)).copied().collect();
+        voters.iter().filter(|number| !wanted_nodes.contains(number) || has_gone(number)).copied().collect();
     if !surplus.is_empty() && surplus.len() < voters.len() {
         return Some(VoterStep::Change(ChangeMembers::RemoveVoters(surplus)));
     }
     let non_members: BTreeSet<u64> =
-        known.difference(&wanted_voters).filter(|number| !voters.contains(number)).copied().collect();
+        known.difference(&wanted_nodes).filter(|number| !voters.contains(number)).copied().collect();
     if !non_members.is_empty() {
         return Some(VoterStep::Change(ChangeMembers::RemoveNodes(non_members)));
     }
     let newcomers: BTreeMap<u64, EmptyNode> =
-        wanted_voters.difference(&known).map(|number| (*number, EmptyNode::default())).collect();
+        wanted_nodes.difference(&known).map(|number| (*number, EmptyNode::default())).collect();
     if !newcomers.is_empty() {
         return Some(VoterStep::Change(ChangeMembers::AddNodes(newcomers)));
     }
@@ -109,10 +205,20 @@ fn next_step(state: &ClusterState, metrics: &RaftMetrics<u64, EmptyNode>) -> Opt
         matching.is_some_and(|matching| matching.index + LAG_MAX >= metrics.last_log_index.unwrap_or(0))
     };
     // Add one member at a time, so that each is present when the next change needs it.
-    if let Some(first) = wanted_voters.difference(voters).filter(|ballot| !has_gone(ballot)).find(has_log) {
-        let all =
-            wanted_voters.difference(voters).filter(|ballot| ballots::member(**ballot) == ballots::member(*first));
+    let due: Vec<u64> = wanted_nodes
+        .difference(voters)
+        .copied()
+        .filter(|it| should_vote(it) && is_present(it) && !has_gone(it))
+        .collect();
+    if let Some(first) = due.iter().find(has_log) {
+        let all = due.iter().filter(|ballot| ballots::member(**ballot) == ballots::member(*first));
         return Some(VoterStep::Change(ChangeMembers::AddVoterIds(all.copied().collect())));
+    }
+    // A member loses its vote after its replacement has one, and the leader after it has transferred the leadership.
+    let (staying, demoted): (BTreeSet<u64>, BTreeSet<u64>) =
+        voters.iter().copied().partition(|ballot| should_vote(ballot) || *ballot == metrics.id);
+    if due.is_empty() && !demoted.is_empty() && staying.iter().copied().filter(is_present).count() > staying.len() / 2 {
+        return Some(VoterStep::Change(ChangeMembers::RemoveVoters(demoted)));
     }
     let is_out = |name: &&String| state.members.get(*name).is_some_and(|member| !known.contains(&member.number));
     state.leaving.iter().find(is_out).map(|name| VoterStep::Dismiss(name.clone()))
@@ -130,7 +236,13 @@ mod tests {
     /// change, and `logs` has each learner's progress in a log of 100 entries.
     fn check(members: u64, leaving: &[&str], voters: &[&[u64]], logs: &[(u64, u64)], expected: Option<VoterStep>) {
         let (state, metrics) = fixture(members, leaving, voters, logs);
-        assert_eq!(next_step(&state, &metrics), expected);
+        assert_eq!(next_step(&state, &view(&state, ""), &metrics), expected);
+    }
+
+    fn view(state: &ClusterState, absent: &str) -> VotingView {
+        let present = state.members.keys().filter(|name| !absent.contains(name.as_str())).cloned().collect();
+        let wanted = voting::choose(state, &Votes::new(), &present);
+        VotingView { current: Votes::new(), wanted, present, is_committed: true }
     }
 
     fn fixture(
@@ -180,6 +292,20 @@ mod tests {
     }
 
     #[test]
+    fn member_loses_its_vote_only_if_the_others_keep_quorum() {
+        let step = |node: &str, voters: &[u64], logs: &[(u64, u64)], absent: &str| {
+            let (mut state, metrics) = fixture(4, &[], &[voters], logs);
+            state.votes.insert(node.into(), 0);
+            next_step(&state, &view(&state, absent), &metrics)
+        };
+        assert_eq!(step("c", &[1, 2, 3, 4], &[], ""), Some(VoterStep::Change(ChangeMembers::RemoveVoters(set(&[3])))));
+        assert_eq!(step("c", &[1, 2, 4], &[(3, 99)], ""), None, "the member stays a learner");
+        assert_eq!(step("c", &[1, 2, 3], &[(4, 20)], ""), None, "its replacement lacks the log");
+        assert_eq!(step("c", &[1, 2, 3], &[(4, 99)], "bd"), None, "the majority needs its vote");
+        assert_eq!(step("a", &[1, 2, 3, 4], &[], ""), None, "the member is the leader");
+    }
+
+    #[test]
     fn last_voter_is_never_removed() {
         check(0, &[], &[&[1]], &[], None);
     }
@@ -191,7 +317,7 @@ mod tests {
             let start = |counter| Some(Incarnation { counter, random: 0 });
             state.members.get_mut("b").unwrap().incarnation = start(if is_back { 2 } else { 1 });
             state.status.nodes.insert("b".into(), NodeStatus { ended: start(1), ..NodeStatus::default() });
-            next_step(&state, &metrics)
+            next_step(&state, &view(&state, ""), &metrics)
         };
         assert_eq!(step(2, &[1, 2], false), Some(VoterStep::Change(ChangeMembers::RemoveVoters(set(&[2])))));
         assert_eq!(step(2, &[1], false), None, "the member becomes a learner");

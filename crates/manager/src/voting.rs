@@ -1,0 +1,142 @@
+//! The commands that change the votes, and the reports about them.
+//!
+//! Not here: choosing the voters (`cluster::voting`), and changing them (`consensus::voters`).
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::{AdminError, Manager};
+use shimai_cluster::report::health::HealthWarning;
+use shimai_cluster::state::{ClusterState, Entry, MemberKind, Refusal};
+use shimai_cluster::voting::{self, VotingChange};
+
+/// How long a command waits for its effect. It is below the 60 s after which `shimai` gives up.
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The shortest distance that the quorum status shows.
+const SHOWN_DISTANCE_MIN: Duration = Duration::from_millis(25);
+
+impl Manager {
+    /// Commits a change unless the cluster would lose quorum, and waits until the new votes count.
+    pub(super) async fn change_voting(&self, change: VotingChange) -> Result<String, AdminError> {
+        self.check_voting_change(&change)?;
+        if let VotingChange::Votes { node, votes: Some(votes @ 1..) } = &change {
+            // Members of every release apply this entry.
+            self.commit(Entry::Votes { node: node.clone(), votes: *votes }).await?;
+            self.poll(|state| state.votes.get(node) == Some(votes)).await;
+        } else {
+            let committed = self.update_catalog(|edit| {
+                edit.change_voting(change.clone());
+                Ok(())
+            });
+            committed.await.map_err(|error| AdminError::Unfit(error.message))?;
+        }
+        if !self.wait_for_votes().await {
+            return Err(AdminError::Unfit(
+                "the change is stored, but the votes have not changed yet; see `shimai quorum status`".into(),
+            ));
+        }
+        Ok(format!("After the change:\n{}", self.quorum_report(true)))
+    }
+
+    fn check_voting_change(&self, change: &VotingChange) -> Result<(), AdminError> {
+        let mut state = ClusterState::clone(&self.consensus.latest());
+        if let VotingChange::Votes { node, .. } = change
+            && !state.members.contains_key(node)
+        {
+            return Err(Refusal::Unknown(node.clone()).into());
+        }
+        change.apply(&mut state);
+        let view = self.consensus.voting_view(&state);
+        if view.wanted.keys().all(|name| state.votes_of(name) == 0) {
+            return Err(AdminError::Unfit(
+                "no member would have a vote; first give one to another member with `shimai quorum votes`".into(),
+            ));
+        }
+        if !voting::has_majority(&view.wanted, |name| view.present.contains(name)) {
+            return Err(AdminError::Unfit(format!(
+                "bring back the missing members first, or the cluster would lose quorum:\n{}",
+                self.votes(false)
+            )));
+        }
+        Ok(())
+    }
+
+    /// Waits until every member that is present has the votes that it should. Returns false after a timeout.
+    pub async fn wait_for_votes(&self) -> bool {
+        self.poll(|state| self.consensus.voting_view(state).is_settled()).await
+    }
+
+    /// Waits until this member, which has just joined, is online and has its vote, if it gets one. Returns false after a timeout.
+    pub async fn wait_until_admitted(&self) -> bool {
+        let (node, incarnation) = (self.consensus.node(), self.consensus.incarnation());
+        self.poll(|state| {
+            let is_arbiter = state.members.get(node).is_some_and(|member| member.kind == MemberKind::Arbiter);
+            let view = self.consensus.voting_view(state);
+            (is_arbiter || state.joins_of(node, incarnation).is_some()) && view.is_committed && !view.lacks_votes(node)
+        })
+        .await
+    }
+
+    async fn poll(&self, is_done: impl Fn(&ClusterState) -> bool) -> bool {
+        let deadline = Instant::now() + EFFECT_TIMEOUT;
+        while !self.current_state().is_some_and(|state| is_done(&state)) {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        true
+    }
+
+    /// The output of `quorum status` or `quorum explain`.
+    pub(super) fn quorum_report(&self, is_explained: bool) -> String {
+        let state = self.consensus.latest();
+        let (view, mut lines) = (self.consensus.voting_view(&state), Vec::new());
+        lines.extend(state.catalog().voters_max.map(|limit| format!("The cluster keeps {limit} voters.")));
+        let others: Vec<&str> =
+            view.current.iter().filter(|(_, votes)| **votes == 0).map(|(name, _)| name.as_str()).collect();
+        lines.extend((!others.is_empty()).then(|| format!("Members without a vote: {}", others.join(", "))));
+        for name in view.wanted.keys().filter(|name| view.lacks_votes(name)) {
+            lines.push(format!("{name} gets its votes when it is online and has the cluster log."));
+        }
+        for (name, distance) in self.consensus.distances().into_iter().filter(|(_, it)| *it >= SHOWN_DISTANCE_MIN) {
+            lines.push(format!("{name} has a round trip of {} ms to a majority of the votes.", distance.as_millis()));
+        }
+        lines.extend(
+            self.member_warnings().iter().map(|it| format!("WARNING: {}: {}; {}", it.subject, it.fact, it.rule)),
+        );
+        [self.votes(is_explained), lines.join("\n")].join("\n\n").trim_end().to_owned()
+    }
+
+    /// Warnings about voters that are too far away, and about volumes that need the votes of their asynchronous sites. Members that
+    /// reach each other compute the same.
+    #[must_use]
+    pub fn member_warnings(&self) -> Vec<HealthWarning> {
+        let Some(state) = self.current_state() else { return Vec::new() };
+        let (view, limit) =
+            (self.consensus.voting_view(&state), self.consensus.inner().settings.timing.round_trip_max());
+        let distances = self.consensus.distances();
+        let distant = distances.iter().filter(|(name, it)| **it > limit && view.current.get(*name) > Some(&0));
+        let distant = distant.map(|(name, _)| {
+            HealthWarning::new(
+                name,
+                format!("its round trip to the other voters exceeds {} ms", limit.as_millis()),
+                "a failover that needs its vote can fail, so give the vote to a nearer member",
+                "shimai quorum status",
+            )
+        });
+        let dependent = voting::volumes_that_need_remote_votes(&state, &view.wanted).into_iter().map(|volume| {
+            HealthWarning::new(
+                volume,
+                "its asynchronous copies are on members with at least half of the votes",
+                "their loss stops the volume, so add members or votes to the serving site",
+                "shimai quorum status",
+            )
+        });
+        distant.chain(dependent).collect()
+    }
+}
