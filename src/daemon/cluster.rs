@@ -265,6 +265,14 @@ async fn join(node: &Arc<Node>, token: &str, kind: MemberKind, addresses: &[Stri
     member::prepare(node, &new_member.addresses, token.is_tight())?;
     joining::join(&dir, &token, &new_member).await.map_err(|error| from_join_error(&error, "cluster join"))?;
     start_supervised(node).await?;
+    if !manager(node).await?.wait_until_admitted().await {
+        let message = format!(
+            "{} is a member, but is not online yet; check that the other members can connect to {}",
+            new_member.node,
+            format_addresses(&new_member.addresses)
+        );
+        return Err(RequestError::Cluster { message, is_usage: false, next: Some("cluster status".into()) });
+    }
     let kind = if kind == MemberKind::Arbiter { "an arbiter" } else { "a member" };
     Ok(format!("{} is now {kind}, and is reached at {}", new_member.node, format_addresses(&new_member.addresses)))
 }

@@ -173,13 +173,15 @@ impl MemberLink {
     pub(super) async fn stay_connected(self: Arc<Self>, shared: Arc<TransportShared>, node: String) {
         let mut pause = RECONNECT_DELAYS.0;
         loop {
+            let member_connected = shared.member_connected.notified();
             let Err(reason) = self.run_connection(&shared, &node).await;
             if let LinkError::RejectedByPeer(rejection) = &reason {
                 shared.supersede(rejection.makes_store_obsolete());
             }
             let was_up = self.set_down(&node, reason.to_string());
             pause = if was_up { RECONNECT_DELAYS.0 } else { (2 * pause).min(RECONNECT_DELAYS.1) };
-            sleep(pause).await;
+            sleep(RECONNECT_DELAYS.0).await;
+            let _ = timeout(pause - RECONNECT_DELAYS.0, member_connected).await;
         }
     }
 

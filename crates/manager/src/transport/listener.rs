@@ -166,6 +166,7 @@ async fn serve_member(
             .await?);
     }
     is_member.store(true, Ordering::Relaxed);
+    shared.member_connected.notify_waiters();
     lock_ignoring_poison(&shared.rejected_callers).remove(&hello.node);
     let mut directory = shared.directory.subscribe();
     let body = serde_json::to_vec(&shared.hello()).map_err(std::io::Error::from)?;

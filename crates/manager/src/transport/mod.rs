@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use thiserror::Error;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::heartbeat::HeartbeatSignal;
@@ -196,6 +196,8 @@ struct TransportShared {
     /// The round-trip time from this member to a majority of the votes.
     distance: Mutex<Option<Duration>>,
     heartbeat_signal: Arc<HeartbeatSignal>,
+    /// Signals that a member has connected, so that a connection to it is worth trying at once.
+    member_connected: Notify,
     inbox: mpsc::Sender<IncomingRequest>,
 }
 
@@ -232,6 +234,7 @@ impl Transport {
             has_leader: watch::Sender::new(false),
             distance: Mutex::default(),
             heartbeat_signal: Arc::default(),
+            member_connected: Notify::new(),
             inbox,
         });
         let mut listening = JoinSet::new();
