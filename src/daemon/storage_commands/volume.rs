@@ -66,6 +66,12 @@ pub(super) async fn perform(
     if let Some(placement) = placement {
         lines.extend(placement.warnings(&manager).await);
     }
+    if let VolumeCommand::AddCopy { name, .. } | VolumeCommand::MoveSite { name, .. } = &command {
+        // The sites decide which members vote. `quorum status` shows a change that is still pending after the timeout.
+        manager.wait_for_votes().await;
+        let warnings = manager.member_warnings().into_iter().filter(|warning| warning.subject == *name);
+        lines.extend(warnings.map(|it| format!("WARNING: {}: {}; {}", it.subject, it.fact, it.rule)));
+    }
     for line in lines {
         out.send(Response::Text(line)).await;
     }
