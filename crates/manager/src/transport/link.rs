@@ -33,6 +33,9 @@ const QUEUE_MAX: usize = 64;
 /// The initial and the maximum delay before reconnecting.
 const RECONNECT_DELAYS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
+/// The timeout for a TCP connection. It covers one repeated SYN; the kernel's later ones would come long after an outage has ended.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+
 /// The ping timeout after which an urgent connection is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -266,7 +269,8 @@ impl MemberLink {
         shared: &TransportShared,
         node: &str,
     ) -> Result<(TlsStream<TcpStream>, Duration), LinkError> {
-        let socket = TcpStream::connect(self.address).await?;
+        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(self.address)).await;
+        let socket = socket.map_err(|_| LinkError::TimedOut(CONNECT_TIMEOUT))??;
         let buffer = (self.lane == Lane::Urgent).then_some(URGENT_BUFFER);
         let options = StreamOptions {
             send_buffer: buffer,
