@@ -42,6 +42,7 @@ mod lab;
 mod large_configurations;
 mod machine;
 mod manual_failover;
+mod member_faults;
 mod members;
 mod misconfiguration;
 mod mount_moves;
@@ -85,6 +86,7 @@ mod volume_lab;
 mod volume_model;
 mod volume_users;
 mod volumes;
+mod voters;
 mod writer;
 #[path = "../sim/zones.rs"]
 mod zones;

@@ -69,9 +69,9 @@ impl VolumeLab {
         (0..count).for_each(|side| lab.start(side, crash_point));
         lab.ok(0, &format!("cluster init lab --address {}", address(0)));
         (1..count).for_each(|side| lab.join(side, &lab.ok(0, "cluster token")));
+        let votes = lab.ok(count - 1, "quorum status");
+        assert!(votes.contains(&format!(" of {count} are present")), "a join has returned too early: {votes}");
         lab.wait_for_members();
-        // A member is online before it has a vote, and until then the loss of another member ends the quorum.
-        lab.wait_for_output(0, "quorum status", &format!("{count} of {count}"));
         lab
     }
 

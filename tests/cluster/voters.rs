@@ -1,0 +1,109 @@
+//! Tests of distant voters, of members without a vote, and of a member whose state disk hangs.
+
+use crate::harness::wait::until;
+use crate::lab::WAIT_TIMEOUT;
+use crate::member_faults::{DistantLink, StateDisk};
+use crate::volume_lab::{ALL_NAMES, VolumeLab};
+use std::time::Duration;
+
+fn assert_prints(lab: &VolumeLab, side: usize, line: &str, expected: &str) {
+    let text = lab.ok(side, line);
+    assert!(text.contains(expected), "`{line}` does not print {expected:?}:\n{text}");
+}
+
+/// Waits until a node serves `data` with this first byte, and accepts a write.
+fn wait_until_served(lab: &VolumeLab, side: usize, byte: u8) {
+    until(&format!("{} serves the volume", ALL_NAMES[side]), WAIT_TIMEOUT, || {
+        let mut client = lab.open(side, "data");
+        let data = client.read(0, 4096)?;
+        assert_eq!(data[0], byte);
+        client.write(0, &data)
+    });
+}
+
+#[test]
+fn distant_voter_gives_up_the_leadership_and_decides_a_failover() {
+    let mut lab = VolumeLab::new();
+    lab.ok(1, "volume create data --size 8M --nodes bravo,charlie");
+    lab.fill("data", 7);
+    let _link = DistantLink::new(&lab.network, 0, Duration::from_millis(200));
+    for side in [1, 2] {
+        lab.wait_for_output(side, "quorum status", "alpha has a round trip of 2");
+    }
+    until("a near member leads", WAIT_TIMEOUT, || {
+        let status: serde_json::Value = serde_json::from_str(&lab.ok(1, "cluster status --json")).expect("it is JSON");
+        if status["leader"] == "bravo" || status["leader"] == "charlie" { Ok(()) } else { Err(status) }
+    });
+    lab.wait_until_idle();
+    let primary = lab.primary("data");
+    lab.kill(primary);
+    wait_until_served(&lab, 3 - primary, 7);
+}
+
+#[test]
+fn voter_that_is_too_far_away_is_reported() {
+    let lab = VolumeLab::new();
+    let _link = DistantLink::new(&lab.network, 2, Duration::from_millis(400));
+    lab.wait_for_output(0, "quorum status", "WARNING: charlie: its round trip to the other voters exceeds");
+}
+
+#[test]
+fn member_without_a_vote_serves_a_volume() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
+    lab.fill("data", 7);
+    assert_prints(&lab, 0, "quorum votes alpha 0", "Members without a vote: alpha");
+    assert_prints(&lab, 2, "quorum votes bravo 0", "Votes: 1 of 1");
+    assert!(lab.refused(2, "quorum votes charlie 0").contains("no member would have a vote"));
+    lab.wait_until_idle();
+    let primary = lab.primary("data");
+    lab.kill(primary);
+    wait_until_served(&lab, 1 - primary, 7);
+    assert_prints(&lab, 2, &format!("quorum votes {} auto", ALL_NAMES[1 - primary]), " of 2 are present");
+}
+
+#[test]
+fn cluster_keeps_three_voters_when_one_is_lost() {
+    let mut lab = VolumeLab::with_nodes(4);
+    assert_prints(&lab, 3, "quorum voters 3", "Members without a vote: delta");
+    lab.kill(0);
+    lab.wait_for_output(3, "quorum status", "Members without a vote: alpha");
+    assert_prints(&lab, 3, "quorum voters 3", " of 3 are present");
+    lab.kill(1);
+    lab.ok(3, "node attribute delta rack=1");
+}
+
+#[test]
+fn serving_site_continues_without_an_asynchronous_site_of_the_same_size() {
+    let lab = VolumeLab::with_nodes(4);
+    lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
+    lab.fill("data", 7);
+    lab.ok(0, "volume add-copy data charlie --async");
+    lab.ok(0, "volume add-copy data delta --site-of charlie");
+    (2..4).for_each(|side| lab.network.unplug(side));
+    lab.wait_for_output(0, "status", "Online: [ alpha bravo ]");
+    lab.wait_for_output(0, "quorum status", "Votes: 2 of 3");
+    wait_until_served(&lab, lab.primary("data"), 7);
+}
+
+#[test]
+fn volume_leaves_a_leader_and_a_follower_whose_state_disk_hangs() {
+    let mut lab = VolumeLab::new();
+    let disk = StateDisk::new(&mut lab, 1);
+    lab.elect(1);
+    lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
+    lab.fill("data", 7);
+    // The first hang costs bravo the leadership.
+    for round in 0..2 {
+        lab.ok(0, "resource move data-clone bravo --promoted --wait");
+        lab.ok(0, "resource clear data-clone");
+        disk.hang();
+        lab.node(2).shimai(&["--timeout", "1", "node", "attribute", "charlie", &format!("round={round}")]);
+        wait_until_served(&lab, 0, 7);
+        disk.recover();
+        lab.wait_for_members();
+        lab.wait_until_idle();
+    }
+    let log = std::fs::read_to_string(lab.node(1).log()).expect("the daemon has a log");
+    assert!(log.contains("this node is offline until"), "{log}");
+}
