@@ -23,6 +23,7 @@
 mod address;
 mod advice;
 mod clients;
+mod distance;
 pub(crate) mod faults;
 mod faulty_disks;
 mod history;

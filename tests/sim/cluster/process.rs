@@ -181,6 +181,9 @@ impl Process {
         sim.send_input(self.host, TICK, Input::Tick);
         if !self.is_raft_stopped {
             let mut out = Vec::new();
+            // As in the real log, a candidate waits for distant votes, and a distant member lets the others go first.
+            let is_delayed = self.raft.leader.is_none() || sim.distance(self.host, 0) > 0;
+            self.raft.election_delay = if is_delayed { 2 * sim.arbiter_round_trip } else { 0 };
             self.raft.tick(self.clock.as_nanos(), &mut sim.rng, &mut out);
             if sim.rng.below(10) == 0 {
                 self.raft.update_voters(sim.untrusted, self.clock.as_nanos(), &mut out);

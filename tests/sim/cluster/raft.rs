@@ -98,6 +98,8 @@ pub(crate) struct Raft {
     /// The time of the last append from a leader that also receives this member's replies.
     last_append: Option<u64>,
     election_timeout: u64,
+    /// The time that is added to the election timeout.
+    pub(crate) election_delay: u64,
     /// Leadership checks that a majority has confirmed, each with the index that must be applied before it completes.
     pub(crate) confirmed: Vec<(u64, usize)>,
 }
@@ -141,6 +143,7 @@ impl Raft {
             last_contact: now,
             last_append: None,
             election_timeout: rng.within(ELECTION_MIN, ELECTION_MAX),
+            election_delay: 0,
             confirmed: Vec::new(),
         };
         if raft.store.has_led && raft.voters().contains(&me) {
@@ -214,7 +217,8 @@ impl Raft {
         match &self.role {
             Role::Leader(leader_state) if now >= leader_state.sent_at + HEARTBEAT => self.broadcast(now, out),
             Role::Leader(_) => {}
-            _ if now < self.last_contact + self.election_timeout || !self.voters().contains(&self.me) => {}
+            _ if now < self.last_contact + self.election_timeout + self.election_delay
+                || !self.voters().contains(&self.me) => {}
             _ => {
                 self.store.term += 1;
                 (self.store.vote, self.store.has_led, self.leader) = (Some(self.me), false, None);

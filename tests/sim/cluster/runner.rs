@@ -25,7 +25,7 @@ pub(crate) fn run(profile: Profile, verbose: bool) -> Outcome {
     Outcome::of(sim.pair, panic)
 }
 
-fn run_fault_phase(sim: &mut ClusterSimulation) {
+pub(super) fn run_fault_phase(sim: &mut ClusterSimulation) {
     run_until_stable(sim, 0);
     if sim.profile.has_faulty_disks {
         super::faulty_disks::run_scenario(sim);

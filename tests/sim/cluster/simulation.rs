@@ -145,6 +145,8 @@ pub(crate) struct ClusterSimulation {
     /// The replicas' event count when their output was last collected.
     pub(crate) collected_events: u64,
     arbiter_clock: Clock,
+    /// The delay that stays on the links of the arbiter.
+    pub(crate) arbiter_round_trip: u64,
     pub(crate) control_cut: [[bool; 3]; 3],
     pub(crate) clients: Vec<Client>,
     pub(crate) rng: Rng,
@@ -179,6 +181,7 @@ impl ClusterSimulation {
             pair: crate::simulation::Simulation::new(profile.pair_profile(), verbose),
             collected_events: 0,
             arbiter_clock: Clock::new(rng.within(900, 1100), rng.within(SECOND, 1000 * SECOND)),
+            arbiter_round_trip: 0,
             control_cut: Default::default(),
             clients: Vec::new(),
             rng,
@@ -385,6 +388,7 @@ impl ClusterSimulation {
         if !self.control_cut[from][to] {
             let at = self.now
                 + delay
+                + self.distance(from, to)
                 + self.rng.spread(MILLISECOND / 10, 2 * MILLISECOND)
                 + self.random_delay(80, 2 * SECOND);
             self.schedule(at, ScheduledEvent::Input { host: to, start: None, input: Box::new(input) });
