@@ -239,7 +239,7 @@ fn refuse_replicated_store(node: &Node) -> Result<(), RequestError> {
     )))
 }
 
-/// Returns a warning for each running resource that shares a disk with the Raft log.
+/// Returns a warning if running resources share a disk with the Raft log.
 pub(super) fn store_hazards(node: &Node) -> Vec<Hazard> {
     let store = device_stack::below(node.state_dir());
     let hazard = |name: String| {
@@ -247,14 +247,15 @@ pub(super) fn store_hazards(node: &Node) -> Vec<Hazard> {
         let shared =
             disks.flat_map(|disk| device_stack::below(Path::new(&disk))).find(|layer| store.contains(layer))?;
         let message = format!(
-            "the cluster log in {} shares {} with {name}, so heavy I/O can delay lease renewals; choose another \
-             disk with --state-dir",
+            "the cluster log in {} shares {} with volume data, such as {name}, so heavy I/O can delay lease renewals; \
+             keep volumes on another disk",
             node.state_dir().display(),
             shared.name
         );
-        Some(Hazard { id: "LOG-BESIDE-DATA", sentence: message, cure: "shutdown".into(), property: None })
+        let cure = "pool create --help    (then, for each copy: shimai volume replace-disk VOLUME NODE --pool POOL)";
+        Some(Hazard { id: "LOG-BESIDE-DATA", sentence: message, cure: cure.into(), property: None })
     };
-    node.names().into_iter().filter_map(hazard).collect()
+    Vec::from_iter(node.names().into_iter().find_map(hazard))
 }
 
 pub(super) fn cluster_error(message: String) -> RequestError {

@@ -8,6 +8,7 @@ use std::fmt;
 use super::draft::{all, children, find, root};
 use crate::configuration::{Configuration, NoQuorum, OrderedAction, Primitive, Role, Service, ServiceKind};
 use crate::effective;
+use crate::fencing::coverage::has_device_for;
 use crate::fencing::parameters::mask_secret;
 use crate::score::Score;
 
@@ -71,13 +72,16 @@ fn check_fencing(configuration: &Configuration, found: &mut Vec<Hazard>) {
     let options = &configuration.options;
     let is_device = |service: &&Service| matches!(&service.kind, ServiceKind::Primitive(it) if it.is_device());
     let has_device = all(&configuration.services).iter().any(is_device);
+    // Fencing without a device for every node would end all failovers.
+    let nodes: Vec<String> = configuration.nodes.iter().map(|node| node.name.clone()).collect();
+    let can_fence = has_device && nodes.iter().all(|node| has_device_for(configuration, node, &nodes));
     match (options.fences, options.no_quorum) {
         (false, NoQuorum::Ignore) => found.push(Hazard {
             property: Some("no-quorum-policy"),
             ..hazard(
                 "UNSAFE-2NODE",
                 "if the link fails, every node starts every service: both nodes write, and one side's writes are lost",
-                "property unset no-quorum-policy stonith-enabled",
+                if can_fence { "property unset no-quorum-policy stonith-enabled" } else { "property unset no-quorum-policy" },
             )
         }),
         (true, NoQuorum::Ignore) => found.push(Hazard {
@@ -94,7 +98,10 @@ fn check_fencing(configuration: &Configuration, found: &mut Vec<Hazard>) {
                 "FENCE-NONE",
                 "a lost node that is still running keeps its services while other nodes start them too; a failed \
                  stop needs an operator",
-                "property unset stonith-enabled",
+                match can_fence {
+                    true => "property unset stonith-enabled",
+                    false => "stonith agents    (volumes are safe without fencing; for other services, first create a device for each node)",
+                },
             )
         }),
         (true, _) => {}
@@ -388,6 +395,15 @@ mod tests {
             "resource defaults resource-stickiness=\nresource create a1 Dummy\nresource create a2 Dummy",
             &["RESTLESS"],
         );
+    }
+
+    #[test]
+    fn fencing_is_not_advised_until_every_node_has_a_device() {
+        for more in ["", " no-quorum-policy=ignore", "\nstonith create power fence_x pcmk_host_list=a"] {
+            let text = format!("node add a\nnode add b\nproperty set stonith-enabled=false{more}");
+            let found = hazards(&load(&Configuration::default(), &text).unwrap().configuration);
+            assert!(found.len() == 1 && !found[0].cure.contains("stonith-enabled"), "{found:?}");
+        }
     }
 
     #[test]

@@ -90,7 +90,7 @@ fn switch(
 
 /// Handles the command `node standby NODE...`.
 pub(super) fn standby(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    switch(draft, cursor, ("standby", "on"), "{nodes} is in standby: its services move away, and it keeps its vote")
+    switch(draft, cursor, ("standby", "on"), "{nodes} is in standby: it runs no services, and stays a member")
 }
 
 /// Handles the command `node unstandby NODE...`.

@@ -19,12 +19,17 @@ pub(super) fn set(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<
         let hint = set_property(&mut draft.configuration, *pair)?;
         draft.hints.extend(hint);
     }
+    hint_hazards(draft, &names);
+    Ok(HandlerOutcome::Changed(format!("{} was set", names.join(", "))))
+}
+
+/// Adds a hint for each hazard that one of the named properties causes.
+fn hint_hazards(draft: &mut Draft, names: &[&str]) {
     for hazard in hazard::hazards(&draft.configuration) {
         if hazard.property.is_some_and(|property| names.contains(&property)) {
             draft.hint(format!("{} ({})", hazard.sentence, hazard.id));
         }
     }
-    Ok(HandlerOutcome::Changed(format!("{} was set", names.join(", "))))
 }
 
 /// Handles the command `property unset NAME...`.
@@ -35,6 +40,7 @@ pub(super) fn unset(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resul
         let row = row.ok_or_else(|| argument.unknown("cluster property", PROPERTIES.iter().map(|row| row.name)))?;
         (row.unset)(&mut draft.configuration);
     }
+    hint_hazards(draft, &arguments.iter().map(|argument| argument.text).collect::<Vec<_>>());
     Ok(HandlerOutcome::Changed(format!("{} was reset to its default", super::resource::join_arguments(&arguments))))
 }
 

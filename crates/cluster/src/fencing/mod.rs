@@ -4,6 +4,7 @@
 
 pub mod built_in;
 pub mod call;
+pub(crate) mod coverage;
 pub mod delay;
 pub mod device;
 pub mod hosts;
