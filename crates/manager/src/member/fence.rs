@@ -30,6 +30,10 @@ impl MemberTask {
         self.recheck_fence_devices();
         self.find_unfencing_devices();
         let configuration = effective::configuration(&self.state);
+        if !configuration.options.fences {
+            // The plan that asked for the fencing would wait until every attempt has failed.
+            self.withdraw_fencing();
+        }
         let (devices, errors) = FenceDevice::all_of(&configuration, &self.node);
         for error in errors {
             tracing::warn!("{error}");
