@@ -212,13 +212,13 @@ impl Resource {
     /// Performs the promotion step `Close`, which arrives as `Command::Part`: ends the connection to the previous grant
     /// holder. Replies when all writes received on it are on disk.
     pub(in crate::replica) fn close_previous_holder(&mut self, id: CommandId, keeps_secondary: bool) {
+        let reason = match self.role {
+            Role::Primary if !keeps_secondary => "the cluster has declared the peer lost",
+            _ => "this node takes over from the previous Primary",
+        };
         let is_kept = |peer: &PeerIndex| keeps_secondary && self.peers[*peer].role == Role::Secondary;
         for peer in self.peers.indices().filter(|peer| !is_kept(peer)).collect::<Vec<_>>() {
-            self.lose_connection(
-                peer,
-                ConnectionState::NetworkFailure,
-                "this node takes over from the previous Primary",
-            );
+            self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         }
         self.commands.awaiting_drain.push(id);
     }
