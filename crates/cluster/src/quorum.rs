@@ -213,6 +213,11 @@ impl VoterSet {
     /// The quorum status text, followed by the effect of losing each reachable member.
     #[must_use]
     pub fn explain(&self) -> String {
+        self.explain_with(BTreeMap::new())
+    }
+
+    /// As [`Self::explain`]. `effects` has the text for each member whose loss costs more than the votes show.
+    pub(crate) fn explain_with(&self, mut effects: BTreeMap<String, String>) -> String {
         let mut text = self.status();
         let (all, needed) = (self.all(), self.needed());
         let _ = write!(
@@ -221,6 +226,10 @@ impl VoterSet {
             all - needed
         );
         for voter in self.voters.iter().filter(|voter| voter.is_heard) {
+            if let Some(effect) = effects.remove(&voter.name) {
+                let _ = write!(text, "\n  * {}: {effect}", voter.name);
+                continue;
+            }
             let _ =
                 write!(text, "\n  * {}: {}", voter.name, self.describe_impact(self.without(&voter.name), voter.kind));
             let lost = self.volumes_only_on(&voter.name);
@@ -232,6 +241,9 @@ impl VoterSet {
                     voter.name
                 );
             }
+        }
+        for (non_voter, effect) in effects {
+            let _ = write!(text, "\n  * {non_voter}: {effect}");
         }
         if self.reachable_votes() == 0 {
             text.push_str("\n  * no member is reachable");

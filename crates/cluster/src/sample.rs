@@ -9,6 +9,7 @@ use crate::configuration::Configuration;
 use crate::grants::{Grantee, Record as GrantRecord};
 use crate::history::Report;
 use crate::plan::Plan;
+use crate::quorum::VoterSet;
 use crate::report::overview::Overview;
 use crate::state::{ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Revision};
 use crate::status::{OperationRecord, Timestamp};
@@ -87,6 +88,14 @@ impl Sample {
         };
         self.report(report.clone());
         report
+    }
+
+    /// Adds the arbiter `z`, and returns the voters: all members, with one vote each.
+    pub(crate) fn add_arbiter(&mut self) -> VoterSet {
+        let arbiter = Member { number: 99, kind: MemberKind::Arbiter, ..self.state.members["a"].clone() };
+        self.state.members.insert("z".into(), arbiter);
+        let voters = self.state.members.keys().map(|name| (name.clone(), (1, true))).collect();
+        VoterSet::of(&self.state, &voters, Default::default())
     }
 
     pub(crate) fn plan(&self) -> Plan {

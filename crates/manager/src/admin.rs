@@ -159,6 +159,7 @@ impl Manager {
                 let is_forced =
                     arguments.iter().any(|it| it == "--force") || arguments.iter().take(2).eq(["config", "rollback"]);
                 self.check_volumes(&written, &mut change, is_forced).await?;
+                self.announce_stops(&mut change);
                 let wait = commands::WaitCondition::of(arguments, || (written.clone(), self.plan().2));
                 match self.write(state.revision(), &change, arguments, by).await {
                     Err(AdminError::Refused(Refusal::Revision { .. })) => continue,

@@ -2,6 +2,8 @@
 //!
 //! Not here: computing any of them (`cluster::{health, isolation, advice}`).
 
+use std::cell::Cell;
+
 use serde::Serialize;
 
 use super::Manager;
@@ -13,6 +15,9 @@ use shimai_cluster::report::overview::Overview;
 use shimai_cluster::report::status_text;
 use shimai_cluster::{advice, effective};
 use shimai_io::clock;
+
+/// The number of warnings in one report for which the command that starts a copy is searched.
+const ADVICE_SEARCHES_MAX: usize = 4;
 
 impl Manager {
     /// What this member knows, if it has no quorum.
@@ -29,15 +34,30 @@ impl Manager {
         is_stale.then(|| Isolation::new(consensus.node().to_owned(), self.local_results.borrow().clone(), age))
     }
 
-    /// The health of the cluster. Members that can reach each other compute the same.
+    /// The health of the cluster, as far as the log shows it. Members that can reach each other compute the same.
     #[must_use]
     pub fn health(&self) -> Health {
-        self.health_with(Vec::new())
+        self.health_with(Vec::new(), None)
     }
 
-    fn health_with(&self, pool_warnings: Vec<HealthWarning>) -> Health {
-        let storage = self.storage_findings(&|resource, node| self.advice_to_start(resource, node));
-        Health::new(&self.glance(), [storage, pool_warnings].concat())
+    /// As [`health`](Self::health), with the warnings that the members have `reported`. It runs the scheduler several
+    /// times. So only the first few copies get exact advice, or only those of the resource `focus`.
+    #[must_use]
+    pub fn health_with(&self, reported: Vec<HealthWarning>, focus: Option<&str>) -> Health {
+        let searches = Cell::new(0);
+        let advice = |resource: &str, node: &str| {
+            let is_wanted =
+                focus.map_or(searches.replace(searches.get() + 1) < ADVICE_SEARCHES_MAX, |it| it == resource);
+            if is_wanted { self.advice_to_start(resource, node) } else { Some(format!("shimai why {resource}")) }
+        };
+        let mut warnings = self.storage_findings(&advice);
+        warnings.extend(reported);
+        if self.isolation().is_none() {
+            let state = self.consensus().latest();
+            warnings.extend(health::of_failover(&state, &effective::configuration(&state), &self.loss_risks(&state)));
+            warnings.extend(health::of_schedules(&state, now()));
+        }
+        Health::new(&self.glance(), warnings)
     }
 
     /// Warnings about replicated resources; none without quorum, because the reports are out of date then.
@@ -68,7 +88,12 @@ impl Manager {
     /// counts, the members with their network paths, and the leader's current actions. The caller supplies
     /// `pool_warnings`, because the usage of pools is not in the log.
     pub async fn status_report(&self, is_full: bool, pool_warnings: Vec<HealthWarning>) -> String {
-        let mut sections = vec![self.health_with(pool_warnings).to_string(), self.status(&[])];
+        self.status_report_with(is_full, &self.health_with(pool_warnings, None)).await
+    }
+
+    /// As [`status_report`](Self::status_report), with a health that the caller has computed.
+    pub async fn status_report_with(&self, is_full: bool, health: &Health) -> String {
+        let mut sections = vec![health.to_string(), self.status(&[])];
         if is_full {
             if self.isolation().is_none() {
                 let state = self.consensus().latest();
@@ -81,6 +106,11 @@ impl Manager {
 
     /// The output of `cluster status --json`: the overview, the health, and whether the state is current.
     pub async fn status_json(&self, pool_warnings: Vec<HealthWarning>) -> String {
+        self.status_json_with(self.health_with(pool_warnings, None)).await
+    }
+
+    /// As [`status_json`](Self::status_json), with a health that the caller has computed.
+    pub async fn status_json_with(&self, health: Health) -> String {
         #[derive(Serialize)]
         struct Output {
             health: Health,
@@ -93,8 +123,7 @@ impl Manager {
         let overview = self.overview().await;
         let isolation = self.isolation();
         let stale_for_s = isolation.as_ref().and_then(Isolation::age).map(|age| age.as_secs_f64());
-        let output =
-            Output { health: self.health_with(pool_warnings), is_stale: isolation.is_some(), stale_for_s, overview };
+        let output = Output { health, is_stale: isolation.is_some(), stale_for_s, overview };
         serde_json::to_string_pretty(&output).expect("its keys are strings")
     }
 }

@@ -21,6 +21,7 @@ mod identity;
 pub mod joining;
 mod member;
 mod node_queries;
+mod predictions;
 pub mod program;
 mod proposals;
 mod replacement;
@@ -121,6 +122,7 @@ pub struct Manager {
     controller_thread: ControllerThread,
     /// Held during a change of the catalog, because concurrent changes from one member would only void each other.
     catalog_turn: tokio::sync::Mutex<()>,
+    risk_cache: predictions::RiskCache,
     /// The dedicated thread of `consensus`, so that scheduling, agents and admin commands cannot delay a heartbeat.
     _thread: PriorityThread,
 }
@@ -192,6 +194,7 @@ impl Manager {
                 copy_reports,
                 controller_thread: work,
                 catalog_turn: tokio::sync::Mutex::default(),
+                risk_cache: predictions::RiskCache::default(),
                 _thread: thread,
             })
         })

@@ -12,9 +12,9 @@ use shimai_cluster::configuration::Configuration;
 use shimai_cluster::fencing::unfencing;
 use shimai_cluster::plan::Plan;
 use shimai_cluster::quorum::VoterSet;
-use shimai_cluster::report::forecast::{SimulatedFailures, forecast};
+use shimai_cluster::report::forecast::{SimulatedFailures, explain_losses, forecast};
 use shimai_cluster::report::overview::{LeaderActivity, MemberLine, Overview, PathLine, RejectedPeer};
-use shimai_cluster::report::{health, status_text};
+use shimai_cluster::report::status_text;
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_cluster::status::{Status, Timestamp};
 use shimai_cluster::{catalog, differences, effective, schedule, self_stop, why_as_written};
@@ -158,7 +158,7 @@ impl Manager {
         if !is_explained {
             return electorate.status();
         }
-        [vec![electorate.explain()], health::volumes_at_minimum(&state)].concat().join("\n\n")
+        explain_losses(&electorate, &self.loss_risks(&state))
     }
 
     /// Predicts the effect of lost members, cut links and failed disks, as text.

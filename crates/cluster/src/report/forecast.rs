@@ -1,21 +1,25 @@
 //! Predicts the effect of a failure on quorum, replicated volumes and services.
 //!
-//! The real scheduler runs on a copy of the live state with the failure applied. Nothing is changed.
+//! The real scheduler runs on a copy of the live state with the failure applied. Nothing is changed. `simulate`,
+//! `quorum explain`, the health and the warnings before a command all use this prediction, so they agree.
 //!
 //! `manager` determines which members are currently reachable.
+
+mod partitions;
+mod prediction;
+mod risks;
+mod volume;
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use crate::configuration::Role;
-use crate::effective;
-use crate::effective::OUT_OF_SYNC_SCORE;
-use crate::grants::{CopyRecord, FailoverMethod, Record, goes_first};
+use self::prediction::{Prediction, Predictor};
+pub use self::risks::{LossRisk, PlannedChange, explain_losses, loss_risks, stop_warnings};
+use crate::grants::FailoverMethod;
 use crate::plan::Plan;
 use crate::quorum::VoterSet;
-use crate::schedule;
 use crate::state::{ClusterState, MemberKind};
-use crate::status::{JoinState, Timestamp};
+use crate::status::Timestamp;
 use shimai_model::names::nearest;
 
 // The names that release 0.1.0 used.
@@ -75,6 +79,10 @@ impl SimulatedFailures {
         })
     }
 
+    fn loss_of(node: &str) -> Self {
+        Self { lost: [node.to_owned()].into(), ..Self::default() }
+    }
+
     fn can_reach(&self, one: &str, other: &str) -> bool {
         !self.cuts.contains(&(one.min(other).to_owned(), one.max(other).to_owned()))
     }
@@ -87,51 +95,11 @@ impl SimulatedFailures {
     }
 }
 
-/// The partitions that result from the simulated failures.
-struct Partitions<'a> {
-    failures: &'a SimulatedFailures,
-    /// The members that are still running.
-    alive: Vec<&'a str>,
-    /// The members of the partition that continues; empty if there is none.
-    quorate: Vec<&'a str>,
-    /// How one node of a pair continues alone, if that is needed.
-    failover_method: Option<FailoverMethod>,
-}
-
-impl<'a> Partitions<'a> {
-    fn new(state: &ClusterState, voting: &'a VoterSet, failures: &'a SimulatedFailures) -> Self {
-        let voters = voting.voters.iter().filter(|voter| voter.is_heard && !failures.lost.contains(&voter.name));
-        let alive: Vec<&str> = voters.map(|voter| voter.name.as_str()).collect();
-        let reachable = |leader: &&str| -> Vec<&str> {
-            alive.iter().copied().filter(|other| other == leader || failures.can_reach(leader, other)).collect()
-        };
-        // Elections repeat until a leader can reach enough voters, so take the best-connected member.
-        let votes = |partition: &Vec<&str>| voting.votes(|voter| partition.contains(&voter.name.as_str()));
-        let most = alive.iter().map(reachable).max_by_key(votes).unwrap_or_default();
-        let (quorate, failover_method) = match (&alive[..], voting.readiness.means) {
-            _ if votes(&most) >= voting.needed() => (most, None),
-            ([one], failover_method @ Some(_)) => (vec![*one], failover_method),
-            ([one, other], failover_method @ Some(_)) => {
-                (vec![if goes_first(state, one, other) { *one } else { *other }], failover_method)
-            }
-            _ => (Vec::new(), None),
-        };
-        Self { failures, alive, quorate, failover_method }
-    }
-
-    fn is_quorate(&self, node: &str) -> bool {
-        self.quorate.contains(&node)
-    }
-
-    fn has_good_disk(&self, node: &str) -> bool {
-        self.alive.contains(&node) && !self.failures.bad_disks.contains(node)
-    }
-}
-
 /// Describes in text what would happen to the members, volumes and services after the failures in `failures`.
 #[must_use]
 pub fn forecast(state: &ClusterState, voting: &VoterSet, failures: &SimulatedFailures, now: Timestamp) -> String {
-    let partitions = Partitions::new(state, voting, failures);
+    let predictor = Predictor::new(state, voting, now);
+    let Prediction { partitions, plan, unfenceable, volumes } = predictor.predict(failures);
     let mut text = format!("If {}:\n\nMembers:", failures.describe());
     let (left, needed) = (voting.votes(|voter| partitions.is_quorate(&voter.name)), voting.needed());
     let names = partitions.quorate.join(" and ");
@@ -146,126 +114,24 @@ pub fn forecast(state: &ClusterState, voting: &VoterSet, failures: &SimulatedFai
         None => write!(text, "\n  * {names} have quorum, with {left} of {} votes", voting.all()),
     };
     for node in partitions.alive.iter().filter(|node| left > 0 && !partitions.is_quorate(node)) {
-        let is_arbiter = state.members.get(*node).is_some_and(|member| member.kind == MemberKind::Arbiter);
+        let is_arbiter = state.members.get(node).is_some_and(|member| member.kind == MemberKind::Arbiter);
         let then =
             if is_arbiter { "its vote is missing" } else { "its writes block immediately, and it stops its services" };
         let _ = write!(text, "\n  * {node} is cut off from the majority: {then}");
     }
-    let plan = plan(state, &partitions, now);
-    let records: Vec<_> = effective::granted_volumes(&effective::configuration(state)).into_iter().collect();
-    if !records.is_empty() {
+    for node in &unfenceable {
+        let _ = write!(text, "\n  * {node} must be fenced first, but no device can fence it");
+    }
+    if !volumes.is_empty() {
         text.push_str("\n\nVolumes:");
     }
-    for (service, resource) in &records {
-        let record = state.grants.record(resource).cloned().unwrap_or_default();
-        let next = promoted(&plan, service);
-        let outcome = match state.grants.copies(resource).filter(|_| !record.counted.is_empty()) {
-            Some(copies) => multi_copy_volume(&record, copies, &partitions, next),
-            None => volume(&record, &partitions, next),
-        };
-        let _ = write!(text, "\n  * {resource}: {outcome}");
+    for (resource, outcome) in &volumes {
+        let _ = write!(text, "\n  * {resource}: {}", outcome.text);
     }
     if left > 0 {
-        let current = schedule(&effective::configuration(state), &effective::status(state, true), now);
-        write_services(&current, &plan, &records, &mut text);
+        write_services(&predictor, &plan, &mut text);
     }
     text
-}
-
-/// The plan that the scheduler would compute in the partition that continues.
-fn plan(state: &ClusterState, partitions: &Partitions<'_>, now: Timestamp) -> Plan {
-    let configuration = effective::configuration(state);
-    let mut status = effective::status(state, !partitions.quorate.is_empty());
-    let volumes = effective::volumes(&configuration);
-    for (name, node) in &mut status.nodes {
-        if !partitions.is_quorate(name) {
-            (node.is_member, node.has_manager, node.join) = (false, false, JoinState::Down);
-        }
-        if partitions.failures.bad_disks.contains(name) {
-            node.attributes
-                .extend(volumes.keys().map(|service| (format!("master-{service}"), OUT_OF_SYNC_SCORE.to_owned())));
-        }
-    }
-    // The scores of a multi-copy volume depend on which other copies remain.
-    for (service, resource) in effective::granted_volumes(&configuration) {
-        let Some(copies) = state.grants.copies(&resource) else { continue };
-        for (name, node) in &mut status.nodes {
-            if partitions.failures.bad_disks.contains(name) && copies.set.has_copy(name) {
-                node.attributes.insert(effective::diskless_attribute(&resource), "true".into());
-            }
-        }
-        effective::copies::set_scores(state, &mut status, &service, &resource);
-    }
-    schedule(&configuration, &status, now)
-}
-
-fn promoted<'a>(plan: &'a Plan, service: &str) -> Option<&'a str> {
-    let placement =
-        plan.fates.iter().find(|placement| placement.service == service && placement.after.role == Role::Promoted)?;
-    placement.after.nodes.first().map(String::as_str)
-}
-
-/// Describes which node would serve a volume, and where its second copy would be.
-fn volume(record: &Record, partitions: &Partitions<'_>, next: Option<&str>) -> String {
-    if record.counted.is_empty() {
-        return "no copy has been declared UpToDate yet, so no node serves it".into();
-    }
-    let holder = record.holder.as_ref().map(|holder| holder.node.as_str());
-    let replicas = record.counted.keys().map(String::as_str);
-    let good: Vec<&str> = replicas.clone().filter(|node| partitions.has_good_disk(node)).collect();
-    let waits = || {
-        let all: Vec<&str> = replicas.clone().collect();
-        format!("no node can serve it: only {} has all acknowledged writes", all.join(" and "))
-    };
-    let serving = next.filter(|node| good.contains(node) && partitions.is_quorate(node));
-    let Some(serving) = serving else {
-        return match holder.filter(|node| partitions.is_quorate(node)) {
-            Some(holder) if good.iter().any(|node| partitions.failures.can_reach(node, holder)) => {
-                format!("{holder} continues, using the disk of {}", good.join(" and "))
-            }
-            _ if partitions.quorate.is_empty() => "writes block until quorum is restored".into(),
-            _ => waits(),
-        };
-    };
-    let others: Vec<&str> =
-        good.iter().copied().filter(|node| *node != serving && partitions.failures.can_reach(node, serving)).collect();
-    let safety = match others.as_slice() {
-        [] => "there is no second copy until the failure is repaired".to_owned(),
-        others => format!("{} follows", others.join(" and ")),
-    };
-    match holder == Some(serving) {
-        true => format!("{serving} continues to serve it; {safety}"),
-        false => format!("{serving} takes over with every acknowledged write; {safety}"),
-    }
-}
-
-/// Describes which node would serve a multi-copy volume, and which copies would stay in the in-sync set.
-fn multi_copy_volume(record: &Record, copies: &CopyRecord, partitions: &Partitions<'_>, next: Option<&str>) -> String {
-    if partitions.quorate.is_empty() {
-        return "writes block until quorum is restored".into();
-    }
-    let serving = next.filter(|node| partitions.is_quorate(node));
-    let is_left = |node: &&str| {
-        let is_reached = serving.is_none_or(|serving| partitions.failures.can_reach(node, serving));
-        partitions.has_good_disk(node) && partitions.is_quorate(node) && is_reached
-    };
-    let members: Vec<&str> = record.counted.keys().map(String::as_str).collect();
-    let left: Vec<&str> = members.iter().copied().filter(is_left).collect();
-    let site = serving.and_then(|node| copies.set.site_of(node)).unwrap_or(copies.set.site);
-    let (nodes, count, minimum) = (left.join(" "), left.len(), copies.minimum(site));
-    match serving {
-        _ if count == 0 => {
-            format!("no node can serve it: all acknowledged writes are only on [ {} ]", members.join(" "))
-        }
-        _ if count < minimum => {
-            format!("writes block: they need {minimum} copies in sync, and only [ {nodes} ] would be")
-        }
-        None => format!("no node is allowed to serve it, although [ {nodes} ] would be in sync"),
-        Some(serving) if record.holder.as_ref().is_some_and(|holder| holder.node == serving) => {
-            format!("{serving} continues to serve it, with the copies on [ {nodes} ]")
-        }
-        Some(serving) => format!("{serving} takes over with every acknowledged write, and the copies on [ {nodes} ]"),
-    }
 }
 
 /// Where the instances of a service are, before a plan or after it.
@@ -278,12 +144,12 @@ fn places(plan: &Plan, service: &str, is_after: bool) -> String {
     if places.is_empty() { "Stopped".into() } else { places.join(" and ") }
 }
 
-/// Appends the service moves and planned actions to `text`. `current` is the plan without the failures, which has the
-/// present placement.
-fn write_services(current: &Plan, plan: &Plan, volumes: &[(String, String)], text: &mut String) {
+/// Appends the service moves and planned actions to `text`.
+fn write_services(predictor: &Predictor<'_>, plan: &Plan, text: &mut String) {
+    let current = &predictor.predict(&SimulatedFailures::default()).plan;
     text.push_str("\n\nServices:");
     let services: BTreeSet<&str> = plan.fates.iter().map(|placement| placement.service.as_str()).collect();
-    let (mut count, others) = (0, services.into_iter().filter(|it| volumes.iter().all(|(volume, _)| volume != it)));
+    let (mut count, others) = (0, services.into_iter().filter(|it| !predictor.volumes.contains_key(*it)));
     for service in others {
         let (before, after) = (places(current, service, false), places(plan, service, true));
         if before != after {
@@ -317,10 +183,10 @@ mod tests {
 
     use super::*;
     use crate::commands;
-    use crate::grants;
     use crate::history::Report;
     use crate::state::{Entry, Incarnation, LeaderId, Member, Revision};
     use crate::status::{self, code};
+    use crate::{effective, grants};
 
     const SERVICES: &str = "\
 property set stonith-enabled=false

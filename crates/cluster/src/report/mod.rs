@@ -7,3 +7,14 @@ pub mod overview;
 pub(super) mod remedy;
 pub mod status_text;
 pub mod timeline;
+
+/// The number of names that one line of a report lists.
+const NAMES_MAX: usize = 6;
+
+/// Joins names with commas, and abbreviates a long list.
+fn name_list(names: &[String]) -> String {
+    match names.len().saturating_sub(NAMES_MAX) {
+        0 => names.join(", "),
+        more => format!("{}, … (+{more})", names[..NAMES_MAX].join(", ")),
+    }
+}

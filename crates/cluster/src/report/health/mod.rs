@@ -1,15 +1,24 @@
 //! The health of a cluster: a list of warnings, each with its cause and the next command.
 //!
+//! `OK` means that every volume is served now, and would still be after the loss of any one member.
+//!
 //! The inputs are the replicated state and which members are reachable, so the members of one partition compute the same
 //! list. An arbiter, which has no disks, learns about storage from the nodes' [reports](crate::storage).
 
+mod causes;
+mod failover;
+mod schedules;
 mod snapshots;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
+use self::causes::Relation;
+pub use self::causes::{Cause, Consequence, causes};
+pub use self::failover::of_failover;
+pub use self::schedules::of_schedules;
 use super::overview::Overview;
 use crate::catalog::{PoolUsage, is_online};
 use crate::commands::draft;
@@ -24,8 +33,12 @@ use crate::{differences, effective};
 /// The usage from which a thin pool causes a warning. It takes no new disks from 95%.
 const THIN_POOL_WARNING_PERCENT: u8 = 80;
 
+/// Any other pool is full from this usage, unless it still has `POOL_ROOM_BYTES`.
+const POOL_FULL_PERCENT: u8 = 95;
+const POOL_ROOM_BYTES: u64 = 1 << 30;
+
 /// One warning in the cluster's health report.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HealthWarning {
     /// A resource, a service, a member or the cluster.
@@ -36,6 +49,11 @@ pub struct HealthWarning {
     pub rule: String,
     /// The command that the operator should run next.
     pub command: String,
+    /// The node whose absence would explain the warning.
+    #[serde(skip)]
+    node: Option<String>,
+    #[serde(skip)]
+    relation: Relation,
 }
 
 impl HealthWarning {
@@ -44,10 +62,34 @@ impl HealthWarning {
     pub fn new(subject: &str, fact: impl Into<String>, rule: &str, command: impl Into<String>) -> Self {
         warning(subject, fact, rule, command)
     }
+
+    /// Makes this a consequence while `node` is unreachable, offline, in standby or in maintenance.
+    #[must_use]
+    pub fn on_node(self, node: &str) -> Self {
+        Self { node: Some(node.into()), ..self }
+    }
+
+    /// Makes this a consequence while `volume` or the whole cluster has a fault.
+    #[must_use]
+    pub fn following(self, volume: &str) -> Self {
+        self.related(Relation::Follows(volume.into()))
+    }
+
+    fn related(self, relation: Relation) -> Self {
+        Self { relation, ..self }
+    }
 }
 
 fn warning(subject: &str, fact: impl Into<String>, rule: &str, command: impl Into<String>) -> HealthWarning {
-    HealthWarning { subject: subject.into(), fact: fact.into(), rule: rule.into(), command: command.into() }
+    let (node, relation) = (None, Relation::Independent);
+    HealthWarning {
+        subject: subject.into(),
+        fact: fact.into(),
+        rule: rule.into(),
+        command: command.into(),
+        node,
+        relation,
+    }
 }
 
 /// The verdict and its warnings.
@@ -58,27 +100,29 @@ pub struct Health {
     pub status: &'static str,
     /// The most urgent first.
     pub warnings: Vec<HealthWarning>,
+    /// The same warnings, grouped by their cause.
+    pub causes: Vec<Cause>,
 }
 
 impl Health {
     /// Combines what the overview shows with the findings of [`of_storage`].
     #[must_use]
     pub fn new(overview: &Overview, storage: Vec<HealthWarning>) -> Self {
-        let warnings = [of_overview(overview, &overview.seen_by), storage].concat();
+        let warnings = [of_overview(overview, &overview.seen_by), of_standby(overview, &storage), storage].concat();
         let status = match (overview.has_quorum, warnings.is_empty()) {
             (false, _) => "NO QUORUM",
             (true, false) => "DEGRADED",
             (true, true) => "OK",
         };
-        Self { status, warnings }
+        Self { status, causes: causes(&warnings), warnings }
     }
 }
 
 impl fmt::Display for Health {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Health: {}", self.status)?;
-        for HealthWarning { subject, fact, command, .. } in &self.warnings {
-            write!(f, "\n  * WARNING: {subject}: {}\n      next: {command}", fact.replace(char::is_control, " "))?;
+        for cause in &self.causes {
+            write!(f, "\n  * WARNING: {}", cause.lines().join("\n      "))?;
         }
         Ok(())
     }
@@ -98,41 +142,68 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<HealthWarning> {
     let mut found = Vec::new();
     let (explain, status) = ("shimai quorum explain", "shimai cluster status");
     if let Some(failure) = &cluster.failure {
-        found.push(warning(node, failure, "no service starts on this node without the manager", status));
+        let rule = "no service starts on this node without the manager";
+        found.push(warning(node, failure, rule, status).related(Relation::ClusterFault));
     } else if !cluster.has_quorum {
-        found.push(warning(
-            node,
-            "this node has no quorum",
-            "only a partition with more than half of the votes runs services",
-            explain,
-        ));
+        let rule = "only a partition with more than half of the votes runs services";
+        found.push(warning(node, "this node has no quorum", rule, explain).related(Relation::ClusterFault));
     } else if !cluster.survives_any_loss {
         let rule = "a failover needs a majority or power fencing";
-        found.push(warning(&cluster.cluster, "one more failure can stop the cluster", rule, explain));
+        let node = cluster.members.iter().find(|it| it.is_voter && !it.is_heard).map(|it| it.name.clone());
+        found.push(HealthWarning {
+            node,
+            ..warning(&cluster.cluster, "one more failure can stop the cluster", rule, explain)
+        });
     }
     for member in &cluster.members {
-        let state = cluster.nodes.iter().find(|it| it.name == member.name).map_or("", |it| &it.state);
-        if !member.is_heard {
+        let name = &member.name;
+        let state = cluster.nodes.iter().find(|it| it.name == *name).map_or("", |it| &it.state);
+        let start = format!("systemctl start shimaid    (on {name}; if it runs there, check the network)");
+        let only_online = "only an online node can take services over";
+        let fault = if !member.is_heard && member.is_voter {
             let rule = "its vote is missing, and it cannot take over services";
-            let fact = if member.is_voter { "it is unreachable, and its vote is missing" } else { "it is unreachable" };
-            found.push(warning(&member.name, fact, rule, status));
+            warning(name, "it is unreachable, and its vote is missing", rule, start)
+        } else if !member.is_heard {
+            warning(name, "it is unreachable", only_online, start)
         } else if state == "offline" || state.starts_with("unclean") {
-            let fact = format!("the node sends heartbeats, but is {state}");
-            found.push(warning(&member.name, fact, "only an online node can take services over", status));
-        }
+            warning(name, format!("the node sends heartbeats, but is {state}"), only_online, status)
+        } else if state == "maintenance" {
+            let rule = "the cluster does not start, stop or monitor the services of a node in maintenance";
+            warning(name, "it is in maintenance", rule, format!("shimai node unmaintenance {name}"))
+        } else {
+            continue;
+        };
+        found.push(fault.related(Relation::NodeFault));
     }
     found
+}
+
+/// Warnings about the nodes in standby that explain one of `others`. Standby alone is no problem.
+fn of_standby(cluster: &Overview, others: &[HealthWarning]) -> Vec<HealthWarning> {
+    let names = cluster.nodes.iter().filter(|node| node.state == "standby").map(|node| &node.name);
+    let rule = "a node in standby runs no services, and its copies receive no writes";
+    names
+        .filter(|name| others.iter().any(|it| it.node.as_ref() == Some(*name)))
+        .map(|name| warning(name, "it is in standby", rule, format!("shimai node unstandby {name}")))
+        .map(|it| it.related(Relation::NodeFault))
+        .collect()
 }
 
 fn of_services(cluster: &Overview) -> Vec<HealthWarning> {
     let mut found = Vec::new();
     let blocked = Reason::Blocked.to_string();
     let intended = [Reason::Disabled, Reason::EnoughInstances].map(|it| it.to_string());
+    let is_absent = |node: &str| cluster.members.iter().any(|it| it.name == node && !it.is_heard);
     for line in &cluster.services {
         let Some(reason) = line.reason.as_ref().filter(|it| !intended.contains(it)) else { continue };
         let service = &line.service;
         if line.nodes.is_empty() {
-            found.push(warning(service, "it is not running", reason, format!("shimai why {service}")));
+            let mut stopped = warning(service, "it is not running", reason, format!("shimai why {service}"));
+            let mut unserved = cluster.volumes.iter().filter(|it| it.granted_to.as_deref().is_none_or(is_absent));
+            if let Some(volume) = unserved.find(|it| it.resource == *service || it.dependents.contains(service)) {
+                stopped = stopped.following(&volume.resource);
+            }
+            found.push(stopped);
         } else if *reason == blocked {
             let nodes = line.nodes.join(", ");
             found.push(warning(
@@ -155,9 +226,17 @@ fn of_services(cluster: &Overview) -> Vec<HealthWarning> {
     found
 }
 
-/// The warning about a pool on one node, if it is a thin pool that is filling. Other pools preallocate their disks.
+/// The warning about a pool on one node, if it is full, or a thin pool that is filling.
 #[must_use]
 pub fn of_pool(pool: &str, node: &str, usage: &PoolUsage) -> Option<HealthWarning> {
+    if !usage.is_thin && usage.used_percent >= POOL_FULL_PERCENT && usage.free < POOL_ROOM_BYTES {
+        return Some(warning(
+            pool,
+            format!("the pool is full on {node}"),
+            "its volumes keep their space, but snapshots, rollbacks and new disks fail",
+            "shimai pool list    (then make room, or delete snapshots)",
+        ));
+    }
     let percent = usage.used_percent;
     (usage.is_thin && percent >= THIN_POOL_WARNING_PERCENT).then(|| {
         warning(
@@ -185,7 +264,7 @@ pub fn of_storage(
     }
     let mut found = Vec::new();
     for (resource, nodes) in &reports {
-        found.extend(of_link(state, resource, nodes, advice));
+        found.extend(of_link(state, resource, nodes, advice).map(|it| it.related(Relation::VolumeFault)));
         for (node, condition) in nodes {
             found.extend(condition.problems.iter().filter_map(|problem| of_problem(resource, node, problem)));
         }
@@ -238,25 +317,29 @@ fn of_link(
         Some(_) => "a copy that the Primary cannot reach misses new writes",
         None => "new writes are stored on one node only",
     };
-    Some(warning(
-        resource,
-        format!("the replication link between {node} and {peer} is down"),
-        rule,
-        advice(resource, peer).unwrap_or_else(|| format!("shimai why {resource}    (on {node})")),
-    ))
+    Some(
+        warning(
+            resource,
+            format!("the replication link between {node} and {peer} is down"),
+            rule,
+            advice(resource, peer).unwrap_or_else(|| format!("shimai why {resource}    (on {node})")),
+        )
+        .on_node(peer),
+    )
 }
 
 fn of_problem(resource: &str, node: &str, problem: &StorageProblem) -> Option<HealthWarning> {
     let why = format!("shimai why {resource}    (on {node})");
     let unusable = "this copy cannot take over";
-    Some(match problem {
+    let found = match problem {
         StorageProblem::NoDisk { volume, reason } => {
             let fact = format!("volume {volume} has no disk on {node}");
             let fact = [Some(fact), reason.clone()].into_iter().flatten().collect::<Vec<_>>().join(": ");
             warning(resource, fact, unusable, why)
         }
         StorageProblem::NotUpToDate { volume, disk } => {
-            warning(resource, format!("the disk of volume {volume} on {node} is {disk}"), unusable, why)
+            let fact = format!("the disk of volume {volume} on {node} is {disk}");
+            return Some(warning(resource, fact, unusable, why).following(resource));
         }
         StorageProblem::Resync { volume } => warning(
             resource,
@@ -271,7 +354,8 @@ fn of_problem(resource: &str, node: &str, problem: &StorageProblem) -> Option<He
             format!("shimai resume-io {resource}    (on {node})"),
         ),
         StorageProblem::Disconnected | StorageProblem::SplitBrain | StorageProblem::Unknown => return None,
-    })
+    };
+    Some(found.related(Relation::VolumeFault))
 }
 
 /// What the grant record shows. It also covers nodes that are down, and nodes of a release that sends no reports.
@@ -285,7 +369,7 @@ fn of_grant(
     let why = format!("shimai why {service}");
     let Some(record) = state.grants.record(resource).filter(|record| !record.counted.is_empty()) else {
         let rule = "a new volume is served once an operator has chosen the copy to start from";
-        return vec![warning(resource, "no copy is known to be up to date", rule, why)];
+        return vec![warning(resource, "no copy is known to be up to date", rule, why).related(Relation::VolumeFault)];
     };
     let mut found = Vec::new();
     let is_active = |node: &&String| state.status.nodes.get(*node).is_some_and(|known| known.is_member);
@@ -293,7 +377,10 @@ fn of_grant(
     let is_demoted =
         [service, outermost].map(|id| effective::target_role(configuration, id)).contains(&Some(Role::Unpromoted));
     if !is_demoted && record.holder.as_ref().map(|holder| &holder.node).filter(is_active).is_none() {
-        found.push(warning(resource, "no node serves the volume", "clients cannot read or write", &why));
+        found.push(
+            warning(resource, "no node serves the volume", "clients cannot read or write", &why)
+                .related(Relation::VolumeFault),
+        );
     }
     // A copy whose resource was stopped stays in the in-sync set until the next write.
     let is_down = |node: &&String| {
@@ -310,12 +397,16 @@ fn of_grant(
         None => configuration.nodes.iter().map(|node| &node.name).find(|name| *name != only),
     };
     if let Some(other) = other {
-        found.push(warning(
-            resource,
-            format!("only {only} has an up-to-date copy in use"),
-            "the volume is unavailable if that node or its disk fails",
-            advice(resource, other).unwrap_or_else(|| format!("shimai why {resource}    (on {other})")),
-        ));
+        found.push(
+            warning(
+                resource,
+                format!("only {only} has an up-to-date copy in use"),
+                "the volume is unavailable if that node or its disk fails",
+                advice(resource, other).unwrap_or_else(|| format!("shimai why {resource}    (on {other})")),
+            )
+            .on_node(other)
+            .following(resource),
+        );
     }
     found
 }
@@ -334,26 +425,26 @@ fn of_copies(
     let mut found = Vec::new();
     let (count, minimum) = (in_use.len(), copies.minimum(site));
     if count < minimum {
-        found.push(warning(
-            resource,
-            format!("writes need {minimum} up-to-date copies, but the volume has {count} in use"),
-            "requests wait or fail, as on-no-quorum says, until enough copies are in sync",
-            format!("shimai why {resource}"),
-        ));
+        found.push(
+            warning(
+                resource,
+                format!("writes need {minimum} up-to-date copies, but the volume has {count} in use"),
+                "requests wait or fail, as on-no-quorum says, until enough copies are in sync",
+                format!("shimai why {resource}"),
+            )
+            .related(Relation::VolumeFault),
+        );
     }
     found.extend(missing.map(|node| {
-        let command = match state.members.contains_key(node) {
-            true => advice(resource, node).unwrap_or_else(|| format!("shimai why {resource}    (on {node})")),
-            false => {
-                format!("shimai volume replace-copy {resource} {node} NODE    ({node} is not a member of the cluster)")
-            }
-        };
-        warning(
-            resource,
-            format!("{node} has no up-to-date copy in use"),
-            "the volume survives fewer failures until that copy is in sync",
-            command,
-        )
+        let fact = format!("{node} has no up-to-date copy in use");
+        let rule = "the volume survives fewer failures until that copy is in sync";
+        if !state.members.contains_key(node) {
+            let command =
+                format!("shimai volume replace-copy {resource} {node} NODE    ({node} is not a member of the cluster)");
+            return warning(resource, fact, rule, command).related(Relation::VolumeFault);
+        }
+        let command = advice(resource, node).unwrap_or_else(|| format!("shimai why {resource}    (on {node})"));
+        warning(resource, fact, rule, command).on_node(node).following(resource)
     }));
     found
 }

@@ -92,3 +92,40 @@ fn copy_of_a_node_that_has_left_the_cluster_is_to_be_replaced() {
     let found = of_storage(&sample.state, &effective::configuration(&sample.state), &|_, _| None);
     assert!(found.iter().any(|it| it.command.starts_with("shimai volume replace-copy data c NODE")), "{found:?}");
 }
+
+#[test]
+fn cluster_that_would_not_fail_over_has_one_cause() {
+    for (commands, expected) in [
+        ("property unset stonith-enabled", "fencing is enabled, but no device can fence a"),
+        ("property set maintenance-mode=true", "the cluster is in maintenance mode"),
+        ("resource unmanage data-clone", "it would stop if a were lost"),
+    ] {
+        let mut sample = Sample::new(commands);
+        let voting = sample.add_arbiter();
+        let risks = crate::report::forecast::loss_risks(&sample.state, &voting, Default::default());
+        let warnings = of_failover(&sample.state, &effective::configuration(&sample.state), &risks);
+        let health = Health::new(&sample.overview(), warnings);
+        assert!(health.causes.iter().map(|it| it.fact.as_str()).eq([expected]), "{health}");
+        assert!(health.to_string().contains("data: it would stop if a were lost"), "{health}");
+    }
+}
+
+#[test]
+fn lost_node_is_one_cause_for_all_its_volumes_and_hides_no_other_fault() {
+    let mut all =
+        vec![warning("b", "lost", "", "start").related(Relation::NodeFault), warning("v0", "no backup", "", "")];
+    for volume in (0..250).map(|number| format!("v{number}")) {
+        all.push(warning(&volume, "one copy", "", "").following(&volume));
+        all.push(warning(&volume, "no link", "", "").on_node("b").related(Relation::VolumeFault));
+    }
+    all.push(warning("other", "one copy", "", "why").on_node("c").following("other"));
+    let expected = "\
+b: lost
+- v0, v1, v2, v3, v4, v5, … (+244): no link
+- v0, v1, v2, v3, v4, v5, … (+244): one copy
+next: start
+v0: no backup
+other: one copy
+next: why";
+    assert_eq!(causes(&all).iter().flat_map(Cause::lines).collect::<Vec<_>>().join("\n"), expected);
+}

@@ -1,0 +1,67 @@
+//! The warnings about what would not survive the loss of one node.
+
+use super::{HealthWarning, Relation, warning};
+use crate::configuration::Configuration;
+use crate::effective;
+use crate::report::forecast::LossRisk;
+use crate::state::ClusterState;
+
+/// Warnings about settings that turn failover off, and about the volumes and their services that `risks` endanger.
+///
+/// Other services can be bound to one node on purpose, so only `quorum explain` lists them.
+#[must_use]
+pub fn of_failover(state: &ClusterState, configuration: &Configuration, risks: &[LossRisk]) -> Vec<HealthWarning> {
+    let mut found = of_settings(&state.name, configuration, risks);
+    if risks.is_empty() {
+        return found;
+    }
+    let dependents = effective::dependents(configuration);
+    for LossRisk { node, volumes, services, .. } in risks {
+        let stops = |subject: &str, rule: &str| {
+            warning(
+                subject,
+                format!("it would stop if {node} were lost"),
+                rule,
+                format!("shimai simulate --fail {node}"),
+            )
+        };
+        // The last copy of a pair has its own warning, unless the resource has no peer at all.
+        let is_last_copy = |volume: &str| {
+            state.grants.copies(volume).is_none() && state.grants.record(volume).is_some_and(|it| it.counted.len() < 2)
+        };
+        for (volume, reason) in volumes.iter().filter(|(volume, _)| !is_last_copy(volume)) {
+            found.push(stops(volume, reason).following(volume));
+        }
+        for (volume, users) in dependents.iter().filter(|(volume, _)| !volumes.contains_key(*volume)) {
+            let stopped = users.iter().filter(|user| services.contains(user));
+            found.extend(stopped.map(|user| stops(user, "no other node would start it").following(volume)));
+        }
+    }
+    found
+}
+
+fn of_settings(cluster: &str, configuration: &Configuration, risks: &[LossRisk]) -> Vec<HealthWarning> {
+    let mut found = Vec::new();
+    let mut warn = |fact: &str, rule: &str, command: &str| {
+        found.push(warning(cluster, fact, rule, command).related(Relation::ClusterFault));
+    };
+    if configuration.options.is_maintained {
+        warn(
+            "the cluster is in maintenance mode",
+            "no service is monitored, restarted or failed over",
+            "shimai property unset maintenance-mode    (when the maintenance is over)",
+        );
+    }
+    if configuration.options.is_locked {
+        warn("the services are locked", "no service starts or fails over", "shimai service unlock");
+    }
+    let nodes: Vec<&str> = risks.iter().filter(|risk| risk.is_unfenceable).map(|risk| risk.node.as_str()).collect();
+    if !nodes.is_empty() {
+        warn(
+            &format!("fencing is enabled, but no device can fence {}", nodes.join(", ")),
+            "the services of a lost node start elsewhere only after it has been fenced",
+            "shimai stonith list    (then create a device; or, to fail over without fencing: shimai property set stonith-enabled=false)",
+        );
+    }
+    found
+}

@@ -1,0 +1,69 @@
+//! The warnings about scheduled jobs that fail, hang or do not start.
+
+use super::{HealthWarning, warning};
+use crate::catalog::{Schedule, claimed_by, holder, job_name};
+use crate::state::ClusterState;
+use crate::status::Timestamp;
+
+/// A run may take one interval, and at least this long, before it is overdue.
+const RUN_SECONDS_MIN: u64 = 60;
+
+/// Warnings about the schedules of all volumes. A volume without a Primary runs no jobs, and has none.
+#[must_use]
+pub fn of_schedules(state: &ClusterState, now: Timestamp) -> Vec<HealthWarning> {
+    let mut found = Vec::new();
+    for (name, volume) in state.catalog().volumes.iter().filter(|(name, _)| holder(state, name).is_some()) {
+        for (job, schedule) in &volume.schedules {
+            found.extend(of_schedule(name, job_name(*job), schedule, claimed_by(state, schedule), now));
+        }
+    }
+    found
+}
+
+fn of_schedule(
+    volume: &str,
+    job: &str,
+    schedule: &Schedule,
+    runner: Option<&str>,
+    now: Timestamp,
+) -> Option<HealthWarning> {
+    let since_start = now.0.saturating_sub(schedule.last_start.unwrap_or(schedule.created).0);
+    let run_seconds = schedule.every_seconds.max(RUN_SECONDS_MIN);
+    let (fact, rule) = match (runner, &schedule.last_error) {
+        (Some(node), _) if since_start > run_seconds => (
+            format!("the scheduled {job} has been running on {node} for longer than its interval"),
+            "the next run waits for this one, which may hang",
+        ),
+        (_, Some(error)) => {
+            (format!("the last scheduled {job} failed: {error}"), "a failed job runs again at its next interval")
+        }
+        (None, None) if since_start > schedule.every_seconds.saturating_add(run_seconds) => (
+            format!("the scheduled {job} is overdue"),
+            "a job waits for other jobs and changes of its volume, and a verify needs two copies in sync",
+        ),
+        _ => return None,
+    };
+    Some(warning(volume, fact, rule, format!("shimai schedule list {volume}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn job_warns_when_it_fails_hangs_or_misses_a_whole_interval() {
+        for (runner, error, now, expected) in [
+            (None, None, 1200, ""),
+            (None, None, 0, ""),
+            (None, None, 1201, "the scheduled backup is overdue"),
+            (Some("b"), None, 1100, ""),
+            (Some("b"), None, 1101, "the scheduled backup has been running on b for longer than its interval"),
+            (None, Some("no room"), 1001, "the last scheduled backup failed: no room"),
+        ] {
+            let (last_start, last_error) = (Some(Timestamp(1000)), error.map(str::to_owned));
+            let schedule = Schedule { every_seconds: 100, last_start, last_error, ..Schedule::default() };
+            let found = of_schedule("data", "backup", &schedule, runner, Timestamp(now));
+            assert_eq!(found.map(|it| it.fact).unwrap_or_default(), expected);
+        }
+    }
+}

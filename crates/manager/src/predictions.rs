@@ -1,0 +1,76 @@
+//! Predicts what the loss of a node, or an operator's command, would stop.
+//!
+//! Predictions are made on request, by the caller's thread. The threads that renew leases never make one.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use super::Manager;
+use super::status::now;
+use shimai_cluster::commands::{self, AdminOperation, ConfigurationChange, ParsedCommand};
+use shimai_cluster::quorum::VoterSet;
+use shimai_cluster::report::forecast::{self, LossRisk, PlannedChange};
+use shimai_cluster::state::ClusterState;
+use shimai_cluster::{domain, effective};
+use shimai_io::clock;
+use shimai_model::time::Instant;
+
+/// How long the risks of an unchanged state are reused. Rules and failure timeouts depend on the time.
+const REUSE_TIME: Duration = Duration::from_secs(30);
+
+/// The latest result of [`forecast::loss_risks`].
+#[derive(Debug, Default)]
+pub(super) struct RiskCache(Mutex<Option<CachedRisks>>);
+
+#[derive(Debug)]
+struct CachedRisks {
+    state: Weak<ClusterState>,
+    voting: VoterSet,
+    at: Instant,
+    risks: Vec<LossRisk>,
+}
+
+impl Manager {
+    /// What the loss of each node would stop. Only one caller computes at a time.
+    pub(super) fn loss_risks(&self, state: &Arc<ClusterState>) -> Vec<LossRisk> {
+        let (voting, key) = (self.electorate(state), Arc::downgrade(state));
+        let mut cache = self.risk_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = clock::now();
+        cache.take_if(|it| !it.state.ptr_eq(&key) || it.voting != voting || at.since(it.at) > REUSE_TIME);
+        let compute = || CachedRisks { risks: forecast::loss_risks(state, &voting, now()), state: key, voting, at };
+        cache.get_or_insert_with(compute).risks.clone()
+    }
+
+    /// One warning for each group of volumes that a change would stop as a side effect.
+    #[must_use]
+    pub fn stop_warnings(&self, change: PlannedChange<'_>) -> Vec<String> {
+        let state = self.consensus().latest();
+        forecast::stop_warnings(&state, &self.electorate(&state), change, now())
+    }
+
+    /// The [`stop_warnings`](Self::stop_warnings) of an admin command, which is not executed.
+    #[must_use]
+    pub fn preview(&self, arguments: &[String]) -> Vec<String> {
+        let state = self.consensus().latest();
+        let written = effective::written(&state);
+        let changed = match commands::read(&written, arguments) {
+            Ok(ParsedCommand::Edit(change)) => Some(change.configuration),
+            Ok(ParsedCommand::Wish(AdminOperation::Return { to })) => {
+                state.revisions.iter().find(|it| it.number == to).map(|it| it.configuration.clone())
+            }
+            Ok(ParsedCommand::Wish(AdminOperation::Leave { service, is_lasting, is_for_promoted })) => {
+                let (status, ban) = (effective::status(&state, true), (service.as_str(), is_lasting, is_for_promoted));
+                domain::ban_from_current_nodes(&written, &status, now(), ban).ok().map(|change| change.configuration)
+            }
+            _ => None,
+        };
+        changed.map(|it| self.stop_warnings(PlannedChange::Configure(&it))).unwrap_or_default()
+    }
+
+    /// Begins the output of a change with the volumes that it stops.
+    pub(super) fn announce_stops(&self, change: &mut ConfigurationChange) {
+        let mut lines = self.stop_warnings(PlannedChange::Configure(&change.configuration));
+        lines.push(std::mem::take(&mut change.sentence));
+        change.sentence = lines.join("\n");
+    }
+}
