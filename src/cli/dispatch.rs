@@ -137,6 +137,9 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
         if matches!(&arguments.command, Command::Status(status) if status.watch) {
             return status_watch::watch(arguments, &request);
         }
+        if let Err(exit) = super::stop_warning::confirm(common, &request) {
+            return Ok(exit);
+        }
         if let [cluster, join, ..] = request.options.words.as_slice()
             && (cluster.as_str(), join.as_str()) == ("cluster", "join")
         {

@@ -65,6 +65,7 @@ mod replacement;
 mod run_as_root;
 mod simulate;
 mod status_watch;
+mod stop_warning;
 mod storage;
 mod target;
 mod target_forms;

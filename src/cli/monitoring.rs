@@ -19,11 +19,14 @@ use crate::control::{Request, Response, Verb};
 use crate::io::{clock, files, terminal};
 use crate::model::text::printable;
 use crate::watch::check::{Check, CheckScope, NAMES, failure_reason, lag_bytes};
+use crate::watch::full_report::FullReport;
 use crate::watch::screen::Screen;
 use crate::watch::{Report, runbook, snmp};
 
 /// The timeout for a report. It is slightly longer than the daemon waits for a resource.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for a report with warnings, for which the daemon asks the other members.
+const FULL_REPORT_TIMEOUT: Duration = Duration::from_secs(8);
 /// The polling intervals: `POLL_INTERVAL` for `top` and SNMP, and `TRACK_INTERVAL` for keepalived's track file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TRACK_INTERVAL: Duration = Duration::from_millis(250);
@@ -88,8 +91,10 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
     match command {
         MonitoringCommand::Check { check, resource, lag, track_file } => {
             let scope = CheckScope { resource: Some(resource.as_str()).filter(|name| *name != "all"), lag_bytes: *lag };
-            let evaluate =
-                || report(common).map_or_else(|error| Some(error.to_string()), |it| failure_reason(&it, *check, scope));
+            let evaluate = || {
+                report_for_check(common, resource)
+                    .map_or_else(|error| Some(error.to_string()), |it| failure_reason(&it, *check, scope))
+            };
             match track_file {
                 Some(path) => update_track_file(path, evaluate),
                 None => Ok(evaluate().inspect(|why| tell!("{why}")).is_some().into()),
@@ -97,7 +102,10 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
         }
         MonitoringCommand::Top { once } => top(common, *once),
         MonitoringCommand::Runbook => {
-            Ok(io::stdout().write_all(printable(&runbook::render(&report(common)?)).as_bytes()).map(|()| 0)?)
+            let FullReport { report, catalog_volumes, .. } = report(common)?;
+            Ok(io::stdout()
+                .write_all(printable(&runbook::render_with(&report, &catalog_volumes)).as_bytes())
+                .map(|()| 0)?)
         }
         MonitoringCommand::RunAsRoot => super::run_as_root::run_as_root(common),
         MonitoringCommand::ReplaceDaemon { dry_run } => super::replacement::replace_daemon(common, *dry_run),
@@ -111,9 +119,19 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
     }
 }
 
-fn report(common: &Common) -> anyhow::Result<Report> {
-    let timeout = common.timeout.map_or(REPORT_TIMEOUT, Duration::from_secs);
-    match collect_responses(&common.socket(), Request::new(Verb::Report, None), timeout)?.first() {
+fn report(common: &Common) -> anyhow::Result<FullReport> {
+    request_report(common, None, FULL_REPORT_TIMEOUT)
+}
+
+/// The report without the cluster's warnings.
+fn report_for_check(common: &Common, resource: &str) -> anyhow::Result<Report> {
+    Ok(request_report(common, Some(resource), REPORT_TIMEOUT)?.report)
+}
+
+fn request_report(common: &Common, resource: Option<&str>, timeout: Duration) -> anyhow::Result<FullReport> {
+    let (request, timeout) =
+        (Request::new(Verb::Report, resource), common.timeout.map_or(timeout, Duration::from_secs));
+    match collect_responses(&common.socket(), request, timeout)?.first() {
         Some(Response::Text(text)) => serde_json::from_str(text).context("cannot decode shimaid's report"),
         _ => anyhow::bail!("shimaid sent no report"),
     }
@@ -137,7 +155,9 @@ fn top(common: &Common, is_once: bool) -> anyhow::Result<u8> {
     let (mut out, mut screen) = (io::stdout(), Screen::default());
     loop {
         let (lines, exit) = match report(common) {
-            Ok(report) => (screen.draw(&report), (!report.warnings.is_empty()).into()),
+            Ok(FullReport { report, causes, .. }) => {
+                (screen.draw_with(&report, causes), (!report.warnings.is_empty()).into())
+            }
             Err(error) => (vec![format!("No answer: {error}")], 2),
         };
         let lines: Vec<String> = lines.iter().map(|line| translated(line)).collect();
@@ -177,7 +197,8 @@ fn serve_snmpd(common: &Common) -> anyhow::Result<u8> {
             "PING" => emit!("PONG"),
             "get" | "getnext" => {
                 known.take_if(|(_, at)| at.elapsed() > POLL_INTERVAL);
-                let (report, _) = known.get_or_insert_with(|| (report(common).ok(), Instant::now()));
+                let (report, _) =
+                    known.get_or_insert_with(|| (report(common).ok().map(|it| it.report), Instant::now()));
                 emit!("{}", snmp::reply(report.as_ref(), verb == "getnext", &lines.next().unwrap_or_default()));
             }
             "set" => {

@@ -26,3 +26,6 @@ pub mod vitals;
 pub use line::{DEPTH_MAX, DecodeError, LINE_BYTES_MAX, decode_request, decode_response, encode};
 pub use message::{Options, Request, Response, Verb};
 pub use refusal::{ConfigurationRefusal, StateRefusal};
+
+/// The first word of a `cluster` request that asks which volumes the command in the other words would stop.
+pub(crate) const PREVIEW_COMMAND: &str = "preview";

@@ -82,7 +82,9 @@ impl Certificates {
 
     /// Reloads the certificates, and keeps the old ones on failure. Established connections are not affected.
     pub(super) fn reload(&self, arguments: &Arguments) {
-        match Self::of(arguments) {
+        let loaded = Self::of(arguments);
+        self.expiries.record_reload("nbd-and-link", loaded.as_ref().err().map(ToString::to_string));
+        match loaded {
             Ok(Self { nbd: None, link: None, .. }) => {}
             Ok(Self { nbd, link, .. }) => {
                 self.nbd.iter().zip(nbd).for_each(|(old, new)| drop(old.send_replace(new.borrow().clone())));

@@ -50,6 +50,12 @@ pub(super) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Reply
     {
         return super::storage_commands::perform(node, json, out).await;
     }
+    if let [word, command @ ..] = arguments.as_slice()
+        && word == crate::control::PREVIEW_COMMAND
+    {
+        super::health::preview(node, command, out).await;
+        return Ok(());
+    }
     if let [note, resource, outcome, detail] = arguments.as_slice()
         && note == RESTORE_NOTE
     {
@@ -205,12 +211,12 @@ async fn change_members(
         }
         MembershipCommand::Status { is_json } => {
             let manager = manager(node).await?;
-            let pool_warnings = storage_status::pool_warnings(&manager).await;
+            let health = super::health::current(&manager).await;
             Ok(match is_json {
-                true => manager.status_json(pool_warnings).await,
+                true => manager.status_json_with(health).await,
                 false => {
                     let members = manager.overview().await.members_and_work();
-                    format!("{}\n\n{members}", manager.status_report(false, pool_warnings).await)
+                    format!("{}\n\n{members}", manager.status_report_with(false, &health).await)
                 }
             })
         }
@@ -238,7 +244,8 @@ async fn create_cluster(
     }
     let dir = directory(node);
     member::prepare(node, &founder.addresses, is_tight)?;
-    joining::create_cluster(&dir, name, &founder).map_err(|error| from_join_error(&error, "cluster init NAME"))?;
+    joining::create_cluster(&dir, name, &founder)
+        .map_err(|error| from_join_error(&error, node, "cluster init NAME"))?;
     start_supervised(node).await?;
     let (manager, no_progress): (_, Progress) = (manager(node).await?, Arc::new(|_| {}));
     for message in INITIAL_COMMANDS {
@@ -263,7 +270,7 @@ async fn join(node: &Arc<Node>, token: &str, kind: MemberKind, addresses: &[Stri
     let new_member = new_member(node, kind, addresses, destination)?;
     let dir = directory(node);
     member::prepare(node, &new_member.addresses, token.is_tight())?;
-    joining::join(&dir, &token, &new_member).await.map_err(|error| from_join_error(&error, "cluster join"))?;
+    joining::join(&dir, &token, &new_member).await.map_err(|error| from_join_error(&error, node, "cluster join"))?;
     start_supervised(node).await?;
     if !manager(node).await?.wait_until_admitted().await {
         let message = format!(
@@ -381,10 +388,14 @@ fn from_admin_error(error: &AdminError, arguments: &[String]) -> RequestError {
     RequestError::Cluster { message: error.to_string(), is_usage: error.is_usage(), next: error.next(arguments) }
 }
 
-fn from_join_error(error: &JoinError, arguments: &str) -> RequestError {
+fn from_join_error(error: &JoinError, node: &Node, arguments: &str) -> RequestError {
     let next = match error {
         JoinError::Member { .. } => Some("cluster status".to_owned()),
         JoinError::NoAddress(_) => Some(format!("{arguments} --address IP")),
+        // Only the text of a refusal reaches the joining node.
+        JoinError::Refused(why) if why.contains("create a token for that name") => {
+            Some(format!("cluster token {}    (on a member, if this machine replaces that node)", node.name()))
+        }
         JoinError::Refused(_) => {
             Some("cluster token    (on a member; a token is valid for ten minutes and for one node)".to_owned())
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::health;
 use super::node::Node;
 use crate::cluster::report::health::{HealthWarning, ReplicaAdvice};
 use crate::io::task::spawn_blocking;
@@ -19,7 +20,11 @@ pub(super) async fn run_blocking<T: Send + 'static>(
 
 /// The cluster's warnings about one resource, or about everything.
 pub(super) async fn warnings(node: &Node, resource: Option<&str>) -> Vec<(String, Explanation)> {
-    let found = run_blocking(node, |manager| manager.health().warnings).await.unwrap_or_default();
+    let found = match node.try_manager() {
+        // `storage_status::explain` covers the pools.
+        Some(manager) => health::with_pools(&manager, async { Vec::new() }, resource).await.warnings,
+        None => health::local_warnings(node, false).await,
+    };
     let matching = found.into_iter().filter(|finding| resource.is_none_or(|name| name == finding.subject));
     matching
         .map(|HealthWarning { subject, fact, rule, command, .. }| {

@@ -1,4 +1,5 @@
-//! The status collector: builds the report that all monitoring interfaces use.
+//! The status collector: builds the report that all monitoring interfaces use. Its warnings cover this node's resources;
+//! `health` adds the others.
 //!
 //! Invariants: network clients cause at most one query per [`REPORT_CACHE_TIME`] to each resource's thread, however many they are.
 //! Nothing is collected without a request. A hung thread has at most one query pending, and delays only one report, by
@@ -16,7 +17,6 @@ use tokio::time::{Instant, timeout_at};
 use super::cluster_advice::adapt_one;
 use super::member;
 use super::node::{Node, ShutdownPhase};
-use super::storage_status::LocalWarnings;
 use crate::cluster::report::overview::Overview;
 use crate::cluster::report::timeline::{EventKind, TimelineEvent, format_event};
 use crate::control::copies::CopyStatus;
@@ -51,7 +51,6 @@ struct Cache {
     pending_replies: BTreeMap<String, Receiver<(ResourceStatus, Vitals)>>,
     /// The times of the last verifies and drill. `None` until `proofs.json` is read.
     check_times: Option<LastChecks>,
-    storage_warnings: LocalWarnings,
     /// The copies of each multi-copy resource in the last report.
     copies: BTreeMap<String, CopyStatus>,
 }
@@ -111,8 +110,6 @@ impl Cache {
     async fn collect(&mut self, node: &Node) -> Report {
         let mut report =
             Report { node: node.name().into(), version: env!("CARGO_PKG_VERSION").into(), ..Report::default() };
-        // First, because it can wait, and the resources' states must be recent.
-        let catalog_warnings = self.storage_warnings.collect(node).await;
         self.query_resources(node, &mut report).await;
         self.configured.take_if(|(at, _)| at.elapsed() > NAMES_CACHE_TIME);
         let (_, configured) = self.configured.get_or_insert_with(|| (Instant::now(), node.all().unwrap_or_default()));
@@ -122,10 +119,7 @@ impl Cache {
         report.is_ending = *node.shutdown_phase.borrow() != ShutdownPhase::NotRequested;
         report.at_ms = clock::time_of_day().as_millis() as u64;
         describe_cluster(node, &mut report);
-        report.warnings = report.warnings_of_node();
-        let storage = node.try_manager().map(|manager| manager.storage_findings(&why_command));
-        report.warnings.extend(storage.into_iter().flatten().map(Warning::of_finding));
-        report.warnings.extend(catalog_warnings);
+        report.warnings = report.warnings_of_resources();
         report
             .warnings
             .extend(self.copies.iter().flat_map(|(name, status)| crate::watch::copies::warnings(name, status)));

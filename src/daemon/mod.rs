@@ -34,6 +34,7 @@ mod differences;
 mod error;
 mod events;
 mod generation_ids;
+mod health;
 mod http;
 pub mod indices;
 mod io_backend;

@@ -69,6 +69,7 @@ pub(super) struct Node {
     pub(super) pool_usage: super::pools::UsageCache,
     pub(super) volumes: LocalVolumes,
     pub(super) storage_reports: Arc<super::storage_reports::StorageReports>,
+    pub(super) health: super::health::HealthCache,
     pub(super) resumptions: super::resume::Resumptions,
     pub(super) replacement: super::replacement::Replacement,
     /// The port that serves all resources by export name.
@@ -120,6 +121,7 @@ impl Node {
             pool_usage: super::pools::UsageCache::default(),
             volumes: LocalVolumes::default(),
             storage_reports: Arc::default(),
+            health: Default::default(),
             resumptions: super::resume::Resumptions::default(),
             replacement: super::replacement::Replacement::new(),
             shared_port: None,

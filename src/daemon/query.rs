@@ -151,8 +151,10 @@ fn peer_disk(peer: Option<&PeerStatus>, number: u16) -> DiskState {
 
 /// Handles `why`: prints each notable fact, the rule that caused it, and the command to run next.
 pub(super) async fn why(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+    let mut warnings = cluster_advice::warnings(node, request.resource.as_deref()).await;
     let mut explained = Vec::new();
     for Warning { subject, fact, rule, command } in storage_status::explain(node, request.resource.as_deref()).await {
+        warnings.retain(|(other, warning)| *other != subject || warning.fact != fact);
         out.send(Response::Text(format_explanations(&subject, &[Explanation { fact, rule, command }]))).await;
         explained.push(subject);
     }
@@ -162,28 +164,27 @@ pub(super) async fn why(node: &Node, request: &Request, out: &ReplySink) -> Resu
         out.send(Response::Text(placement)).await;
         // A service may have the same name as the volume that it manages.
         if !is_local(node, name) {
-            print_cluster_warnings(node, Some(name), true, out).await;
+            print_cluster_warnings(node, Some(name), warnings, true, out).await;
             return Ok(());
         }
     } else if let Some(name) = request.resource.as_deref()
         && (is_in_catalog(node, name) || !explained.is_empty())
         && !is_local(node, name)
     {
-        if !print_cluster_warnings(node, Some(name), !explained.is_empty(), out).await && explained.is_empty() {
+        if !print_cluster_warnings(node, Some(name), warnings, !explained.is_empty(), out).await && explained.is_empty()
+        {
             out.send(Response::Text(format_explanations(name, &[]))).await;
         }
         return Ok(());
     } else if node.arguments().arbiter
-        && print_cluster_warnings(node, request.resource.as_deref(), !explained.is_empty(), out).await
+        && print_cluster_warnings(node, request.resource.as_deref(), warnings.clone(), !explained.is_empty(), out).await
     {
         return Ok(());
     } else if request.resource.is_none() {
         // The resources have their own, more detailed, explanations below.
         let local = node.all().unwrap_or_default();
-        for (subject, warning) in cluster_advice::warnings(node, None).await {
-            if !local.contains(&subject) {
-                out.send(Response::Text(format_explanations(&subject, &[warning]))).await;
-            }
+        for (subject, warning) in warnings.iter().filter(|(subject, _)| !local.contains(subject)) {
+            out.send(Response::Text(format_explanations(subject, std::slice::from_ref(warning)))).await;
         }
     }
     let config_error = node.config(None).err();
@@ -204,7 +205,13 @@ pub(super) async fn why(node: &Node, request: &Request, out: &ReplySink) -> Resu
             }
             None => vec![why_not_up(node, &name, request.volume)?],
         };
-        let explanations = cluster_advice::adapt(node, &name, explanations).await;
+        let mut explanations = cluster_advice::adapt(node, &name, explanations).await;
+        if explanations.is_empty() && request.volume.is_none() {
+            // A healthy replica can still stall, or be unable to fail over. Past failures are no problem of the replica.
+            let cleanup = Some(format!("shimai resource cleanup {name}"));
+            let own = warnings.iter().filter(|(subject, warning)| *subject == name && warning.command != cleanup);
+            explanations.extend(own.map(|(_, warning)| warning.clone()));
+        }
         if !explanations.is_empty() || !explained.contains(&name) {
             out.send(Response::Text(format_explanations(&name, &explanations))).await;
         }
@@ -229,12 +236,17 @@ fn is_in_catalog(node: &Node, name: &str) -> bool {
 /// Prints the cluster's warnings about a name, or all of them. Returns false if the cluster knows no such resource.
 ///
 /// `follows_text`: the placement or another explanation was printed, so nothing is added if there are no warnings.
-async fn print_cluster_warnings(node: &Node, name: Option<&str>, follows_text: bool, out: &ReplySink) -> bool {
+async fn print_cluster_warnings(
+    node: &Node,
+    name: Option<&str>,
+    mut warnings: Vec<(String, Explanation)>,
+    follows_text: bool,
+    out: &ReplySink,
+) -> bool {
     let Some(manager) = node.try_manager() else { return false };
     if name.is_some_and(|name| manager.has_grants(name).is_none()) {
         return false;
     }
-    let mut warnings = cluster_advice::warnings(node, name).await;
     if let Some(name) = name {
         warnings.retain(|(_, warning)| warning.command != Some(format!("shimai why {name}")));
     }

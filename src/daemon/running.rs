@@ -309,6 +309,11 @@ impl RunningResource {
         receiver
     }
 
+    /// How long client requests have been waiting without any completion.
+    pub(super) fn request_stall(&self) -> std::time::Duration {
+        self.handle.request_stall()
+    }
+
     /// Sends a request that concerns the next daemon, and returns its reply.
     pub(super) async fn request_resume<T: Send + 'static>(
         &self,

@@ -1,20 +1,19 @@
 //! Collects what `status`, `why` and the monitoring interfaces report about pools and catalog volumes.
 //!
-//! `status` and `why` ask the other nodes. The monitoring interfaces only read this node's caches, so that their clients
-//! cause no traffic between members. `watch::storage_text` has the wording.
+//! `status` and `why` measure the pools of all nodes, and the monitoring interfaces use cached measurements.
+//! `watch::storage_text` has the wording.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
 
 use super::node::Node;
 use super::storage_commands::probe::probe;
 use super::storage_commands::show::{from_log, measure_pools};
-use super::{pools, volumes};
-use crate::cluster::catalog::{self, Catalog, PoolKind};
+use super::{health, pools};
+use crate::cluster::catalog::{self, Catalog};
 use crate::cluster::report::health::HealthWarning;
 use crate::manager::Manager;
 use crate::watch::metrics::Supplement;
@@ -23,40 +22,37 @@ use crate::watch::{Warning, storage_text};
 
 /// How long `status` and `why` wait for the usage of a pool. A node that has just failed still counts as online.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a report waits for a new measurement of this node's thin pools, and how often it does.
-const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
-const REPORT_WAIT_INTERVAL: Duration = Duration::from_secs(10);
 
-fn is_thin(kind: &PoolKind) -> bool {
-    matches!(kind, PoolKind::LvmThin { .. })
-}
-
-fn is_in_use(catalog: &Catalog) -> bool {
+pub(super) fn is_in_use(catalog: &Catalog) -> bool {
     !catalog.volumes.is_empty() || !catalog.pools.is_empty()
 }
 
 /// The cluster's part of `status`, with the sections about volumes and pools if the catalog has any.
 pub(super) async fn status_text(manager: &Arc<Manager>, is_full: bool) -> String {
-    let state = manager.consensus().latest();
-    if !is_in_use(state.catalog()) {
-        return manager.status_report(is_full, Vec::new()).await;
-    }
-    let mut view = from_log(manager);
-    view.pools = if view.is_stale { Vec::new() } else { measure_pools(manager, view.pools, STATUS_TIMEOUT).await };
-    let mut sections = vec![manager.status_report(is_full, view.pool_warnings()).await];
-    sections.extend(storage_text::status_sections(&view, state.catalog()));
+    let mut view = StorageView::default();
+    let pools = async {
+        view = measured_view(manager).await;
+        view.pool_warnings()
+    };
+    let health = health::with_pools(manager, pools, None).await;
+    let mut sections = vec![manager.status_report_with(is_full, &health).await];
+    sections.extend(storage_text::status_sections(&view, manager.consensus().latest().catalog()));
     sections.join("\n\n")
 }
 
-/// The warnings about the thin pools of all nodes.
+/// The warnings about the pools of all nodes.
 pub(super) async fn pool_warnings(manager: &Arc<Manager>) -> Vec<HealthWarning> {
-    if !manager.consensus().latest().catalog().pools.values().any(|pool| is_thin(&pool.kind)) {
-        return Vec::new();
+    measured_view(manager).await.pool_warnings()
+}
+
+/// The volumes, and the pools with their current usage. It is empty while the catalog is.
+async fn measured_view(manager: &Arc<Manager>) -> StorageView {
+    if !is_in_use(manager.consensus().latest().catalog()) {
+        return StorageView::default();
     }
     let mut view = from_log(manager);
-    let thin = view.pools.into_iter().filter(|pool| is_thin(&pool.kind) && !view.is_stale).collect();
-    view.pools = measure_pools(manager, thin, STATUS_TIMEOUT).await;
-    view.pool_warnings()
+    view.pools = if view.is_stale { Vec::new() } else { measure_pools(manager, view.pools, STATUS_TIMEOUT).await };
+    view
 }
 
 /// Explains the state of one volume or pool of the catalog, or of all. Returns nothing without quorum.
@@ -96,7 +92,7 @@ pub(super) async fn explain(node: &Node, name: Option<&str>) -> Vec<Warning> {
     view.pools = measure_pools(&manager, view.pools, STATUS_TIMEOUT).await;
     found.extend(problems.join_all().await.into_iter().flatten());
     found.extend(view.pool_warnings().into_iter().map(Warning::of_finding));
-    found.extend(view.pools.iter().filter_map(storage_text::unusable_pool));
+    found.extend(view.pools.iter().filter(|pool| pool.disks == 0).filter_map(storage_text::unusable_pool));
     found
 }
 
@@ -118,35 +114,4 @@ pub(super) async fn local_view(node: &Node) -> StorageView {
 pub(super) async fn supplement(node: &Node) -> Supplement {
     let copies = super::collector::copies(node).await;
     Supplement { storage: local_view(node).await, certificates: node.certificates.expiries.all(), copies }
-}
-
-/// The warnings about this node's thin pools and failing steps, for the status collector.
-///
-/// Load balancers wait for its reports, so most reports use the last measurement of the pools instead of waiting.
-#[derive(Debug, Default)]
-pub(super) struct LocalWarnings {
-    pools: Vec<Warning>,
-    waited_at: Option<Instant>,
-}
-
-impl LocalWarnings {
-    pub(super) async fn collect(&mut self, node: &Node) -> Vec<Warning> {
-        let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return Vec::new() };
-        if state.catalog().pools.values().any(|pool| is_thin(&pool.kind)) {
-            let mut limit = Duration::ZERO;
-            if self.waited_at.is_none_or(|at| at.elapsed() >= REPORT_WAIT_INTERVAL) {
-                (limit, self.waited_at) = (REPORT_TIMEOUT, Some(Instant::now()));
-            }
-            if let Ok(view) = timeout(limit, local_view(node)).await {
-                self.pools = view.pool_warnings().into_iter().map(Warning::of_finding).collect();
-            }
-        } else {
-            self.pools.clear();
-        }
-        let failing = |name: &String| {
-            let problem = volumes::problem(node, name).or_else(|| super::snapshots::transfer_problem(node, name))?;
-            Some(storage_text::failing_step(name, node.name(), &problem))
-        };
-        state.catalog().volumes.keys().filter_map(failing).chain(self.pools.iter().cloned()).collect()
-    }
 }

@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::node::Node;
-use super::{collector, storage_status};
+use super::{health, storage_status};
 use crate::io::clock;
 use crate::watch::metrics;
 
@@ -64,7 +64,7 @@ pub(super) async fn export(node: Arc<Node>) {
     let mut was_accepted = true;
     loop {
         sleep(Duration::from_secs(node.arguments().otlp_interval)).await;
-        let report = collector::report(&node, collector::REPORT_CACHE_TIME).await;
+        let report = health::report(&node).await.report;
         let body = metrics::export_with(&report, &storage_status::supplement(&node).await, clock::time_of_day());
         let accepted =
             timeout(EXPORT_TIMEOUT, endpoint.post(body)).await.context("the collector did not reply").flatten();

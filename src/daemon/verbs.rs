@@ -69,8 +69,12 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
             options::change(node, request, out).await?;
         }
         Verb::Report => {
-            let report = collector::report_for_admin(node).await;
-            out.send(Response::Text(serde_json::to_string(&report).expect("a report has only string keys"))).await;
+            // `shimai check` names its resource, and must not wait for the warnings of other members.
+            let json = match request.resource.is_some() {
+                true => serde_json::to_string(&*collector::report(node, Duration::ZERO).await),
+                false => serde_json::to_string(&super::health::report_for_admin(node).await),
+            };
+            out.send(Response::Text(json.expect("a report has only string keys"))).await;
         }
         Verb::DrillPassed => collector::record_drill(node).await,
         Verb::Version if request.options.json => out.send(io_backend::describe(node).await).await,

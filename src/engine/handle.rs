@@ -192,6 +192,8 @@ pub(super) struct ResourceMailbox {
     pub(super) mailbox: Mailbox<Control>,
     /// Whether the thread has stopped reading the mailbox.
     pub(super) is_closed: Arc<AtomicBool>,
+    /// The progress of the clients' writes and reads.
+    pub(super) progress: [super::meter::ProgressMark; 2],
 }
 
 impl ResourceMailbox {
@@ -260,7 +262,8 @@ impl ResourceHandle {
         }
         let system = |action| move |source| EngineError::System { action, source };
         let mailbox = Mailbox::new(MESSAGES_MAX).map_err(system("create a message queue"))?;
-        let resource_mailbox = ResourceMailbox { mailbox, is_closed: Arc::new(AtomicBool::new(false)) };
+        let resource_mailbox =
+            ResourceMailbox { mailbox, is_closed: Arc::new(AtomicBool::new(false)), progress: Default::default() };
         let name = spec.settings.name.clone();
         let (ready, started) = mpsc::channel();
         let theirs = resource_mailbox.clone();
@@ -271,6 +274,11 @@ impl ResourceHandle {
         // A `recv` error means that the thread died before it reported its startup result.
         let io_backend = started.recv().map_err(|_| EngineError::NotRunning)??;
         Ok(Self { name, mailbox: resource_mailbox, next_command: AtomicU64::new(1), io_backend, thread: Some(thread) })
+    }
+
+    /// How long the clients' writes or reads have been waiting without any completion.
+    pub(crate) fn request_stall(&self) -> std::time::Duration {
+        self.mailbox.progress.iter().map(|mark| mark.stall(clock::now())).max().unwrap_or_default()
     }
 
     /// The back end that performs the resource's I/O.
@@ -590,6 +598,7 @@ mod tests {
         let resource_mailbox = ResourceMailbox {
             mailbox: Mailbox::new(1).expect("a mailbox can be created"),
             is_closed: Arc::new(AtomicBool::new(false)),
+            progress: Default::default(),
         };
         let deliver = |resource_mailbox: &ResourceMailbox| {
             let resource_mailbox = resource_mailbox.clone();

@@ -201,7 +201,7 @@ impl ResourceLoop {
             trim_at: clock::now() + TRIM_INTERVAL,
             links,
             nbd,
-            meters: Default::default(),
+            meters: mailbox.progress.clone().map(RequestMeter::new),
             handshakes: HandshakeThread::default(),
             images: None,
             ended_images: None,
@@ -666,7 +666,7 @@ impl ResourceLoop {
             }
             Control::Vitals(callback) => {
                 self.handle_events();
-                let [writes, reads] = self.meters.map(|meter| meter.read(self.now));
+                let [writes, reads] = self.meters.each_mut().map(|meter| meter.read(self.now));
                 callback(self.status(), Vitals { reads, writes, ..self.resource.vitals(self.now) });
             }
             Control::StopGracefully(callback) => self.begin_stop(callback),

@@ -48,7 +48,7 @@ pub const FAMILIES: &[(&str, &str)] = &[
     ("drbd_peerdevice_sent_bytes", "Bytes sent to the peer."),
     ("drbd_peerdevice_received_bytes", "Bytes received from the peer."),
     ("shimai_build_info", "Always 1; the labels give the node name and version."),
-    ("shimai_warnings", "Number of warnings that `shimai top` shows; 0 if healthy."),
+    ("shimai_warnings", "Number of warnings and consequences behind `shimai top`; 0 if healthy."),
     ("shimai_resource_up", "Whether a configured resource is up and responding."),
     ("shimai_resource_ready", "Whether the resource is serving, or is a connected and up-to-date Secondary."),
     ("shimai_resource_copies", "Reachable up-to-date copies of the resource's least redundant volume."),

@@ -8,6 +8,7 @@
 
 pub mod check;
 pub(crate) mod copies;
+pub(crate) mod full_report;
 pub mod metrics;
 pub mod runbook;
 pub mod screen;
@@ -97,7 +98,11 @@ pub struct Warning {
 
 impl Warning {
     pub(crate) fn of_finding(HealthWarning { subject, fact, rule, command, .. }: HealthWarning) -> Self {
-        Self { subject, fact, rule, command: Some(command) }
+        Self { subject, fact, rule, command: Some(command).filter(|command| !command.is_empty()) }
+    }
+
+    pub(crate) fn into_finding(self) -> HealthWarning {
+        HealthWarning::new(&self.subject, self.fact, &self.rule, self.command.unwrap_or_default())
     }
 }
 
@@ -121,6 +126,14 @@ impl Report {
     /// Returns the warnings about resources that are down or not responding, and about the cluster.
     #[must_use]
     pub fn warnings_of_node(&self) -> Vec<Warning> {
+        let mut found = self.warnings_of_resources();
+        let of_cluster = self.cluster.iter().flat_map(|cluster| health::of_overview(cluster, &self.node));
+        found.extend(of_cluster.map(Warning::of_finding));
+        found
+    }
+
+    /// Returns the warnings about resources that are down or not responding.
+    pub(crate) fn warnings_of_resources(&self) -> Vec<Warning> {
         let mut found = Vec::new();
         let mut warn = |subject: &str, fact: &str, rule: &str, command: &str| {
             let command = Some(format!("shimai {}", command.replace("{}", subject)));
@@ -137,8 +150,6 @@ impl Report {
                 "why {}",
             );
         }
-        let of_cluster = self.cluster.iter().flat_map(|cluster| health::of_overview(cluster, &self.node));
-        found.extend(of_cluster.map(Warning::of_finding));
         found
     }
 }

@@ -6,10 +6,10 @@ use super::{Report, ResourceReport};
 const CLUSTER_SECTION: &str = "
 ## Maintenance on {node}
 
-Check that the cluster is healthy, put the node in standby, and wait until no service runs on {node}:
+Put the node in standby only if the cluster is healthy, and wait until no service runs on {node}:
 
     shimai quorum explain
-    shimai node standby {node}
+    shimai top -1 && shimai node standby {node}
     shimai status
 
 Afterwards:
@@ -94,13 +94,45 @@ Compare all copies with `shimai verify --wait {resource}` on the Primary, and te
     shimai status {resource}
 ";
 
+const CATALOG_SECTION: &str = "
+## A volume is degraded, or its writes wait
+
+These commands name the volume, the copy and the next step:
+
+    shimai volume list
+    shimai why
+
+## A disk or a pool has failed
+
+The other copies serve the clients. Repair the pool, then run `shimai volume replace-disk VOLUME NODE` for each volume that
+has no disk on that node. This command shows the pools:
+
+    shimai pool list
+
+## A node is lost for good
+
+Give each of its volumes a copy on another node with `shimai node evacuate NODE`, then run `shimai cluster leave NODE`.
+
+## Every month
+
+Compare the copies with `shimai verify --wait VOLUME` on the Primary, and test a restore from backup. Check the schedules:
+
+    shimai schedule list
+";
+
 /// Renders the node's runbook. The indented commands can be run at any time.
 #[must_use]
 pub fn render(report: &Report) -> String {
+    render_with(report, &[])
+}
+
+/// As [`render`]. The volumes of the cluster's catalog share one set of procedures.
+pub(crate) fn render_with(report: &Report, catalog_volumes: &[String]) -> String {
     let mut text = "# Runbook of {node}\n\nIn any incident, check the status first:\n\n    shimai top -1\n".to_owned();
     let mut nodes = report.cluster.iter().flat_map(|cluster| &cluster.nodes);
     text.extend(nodes.any(|node| node.name == report.node).then_some(CLUSTER_SECTION));
-    text.extend(report.resources.iter().map(resource_section));
+    text.extend((!catalog_volumes.is_empty()).then_some(CATALOG_SECTION));
+    text.extend(report.resources.iter().filter(|it| !catalog_volumes.contains(&it.status.name)).map(resource_section));
     text.replace("{node}", &report.node)
 }
 

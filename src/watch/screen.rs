@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{Report, ResourceReport};
+use super::{Report, ResourceReport, Warning};
+use crate::cluster::report::health::{self, Cause};
 use crate::cluster::report::isolation::UNKNOWN;
 use crate::control::status::SyncStatus;
 use crate::control::vitals::Traffic;
@@ -24,15 +25,22 @@ pub struct Screen {
 impl Screen {
     /// Adds a report to the history, and returns the lines to display.
     pub fn draw(&mut self, report: &Report) -> Vec<String> {
-        let health = match report.warnings.len() {
+        self.draw_with(report, Vec::new())
+    }
+
+    /// As [`Self::draw`], with the causes of the warnings if the daemon has sent them.
+    pub(crate) fn draw_with(&mut self, report: &Report, mut causes: Vec<Cause>) -> Vec<String> {
+        if causes.is_empty() {
+            causes = health::causes(&report.warnings.iter().cloned().map(Warning::into_finding).collect::<Vec<_>>());
+        }
+        let health = match causes.len() {
             0 => "all is well".to_owned(),
             count => format!("WARNINGS: {count}"),
         };
         let mut lines = vec![format!("{}  {} UTC  {health}", report.node, time(report.at_ms / 1000))];
         lines.extend(cluster(report));
-        for warning in &report.warnings {
-            lines.push(format!("! {}: {}", warning.subject, warning.fact));
-            lines.extend(warning.command.iter().map(|command| format!("    next: {command}")));
+        for (place, line) in causes.iter().flat_map(|cause| cause.lines().into_iter().enumerate()) {
+            lines.push(if place == 0 { format!("! {line}") } else { format!("    {line}") });
         }
         for resource in &report.resources {
             let samples = self.samples.entry(resource.status.name.clone()).or_default();

@@ -241,11 +241,13 @@ mod tests {
     }
 
     #[test]
-    fn only_a_thin_pool_warns_when_it_fills() {
-        for (is_thin, percent, warnings) in [(true, 79, 0), (true, 80, 1), (false, 100, 0)] {
+    fn thin_pool_warns_early_and_another_when_it_is_full_and_has_disks() {
+        for (is_thin, percent, disks, warnings) in
+            [(true, 79, 1, 0), (true, 80, 0, 1), (false, 94, 1, 0), (false, 95, 1, 1), (false, 100, 0, 0)]
+        {
             let mut usage = PoolUsage::default();
             (usage.is_thin, usage.used_percent) = (is_thin, percent);
-            let pools = vec![PoolView { usage: Some(usage), ..PoolView::default() }];
+            let pools = vec![PoolView { usage: Some(usage), disks, ..PoolView::default() }];
             assert_eq!(StorageView { pools, ..StorageView::default() }.pool_warnings().len(), warnings);
         }
     }

@@ -209,9 +209,16 @@ impl StorageView {
         }
     }
 
-    /// The warnings about the pools whose usage is known.
+    /// The warnings about pools that are full or cannot be checked. Of the pools without disks, only thin ones warn.
     pub(crate) fn pool_warnings(&self) -> Vec<HealthWarning> {
-        self.pools.iter().filter_map(|pool| health::of_pool(&pool.name, &pool.node, pool.usage.as_ref()?)).collect()
+        let warning = |pool: &PoolView| match &pool.usage {
+            Some(usage) if usage.is_thin || pool.disks > 0 => health::of_pool(&pool.name, &pool.node, usage),
+            None if pool.disks > 0 => {
+                Some(super::storage_text::unusable_pool(pool)?.into_finding().on_node(&pool.node))
+            }
+            _ => None,
+        };
+        self.pools.iter().filter_map(warning).collect()
     }
 }
 

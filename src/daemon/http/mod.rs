@@ -98,7 +98,9 @@ impl HttpServer {
     }
 
     pub(super) fn reload(&self) {
-        match Secrets::read(&self.node) {
+        let loaded = Secrets::read(&self.node);
+        self.node.certificates.expiries.record_reload("http", loaded.as_ref().err().map(|error| format!("{error:#}")));
+        match loaded {
             Ok(secrets) => drop(self.secrets.send_replace(secrets)),
             Err(error) => {
                 tracing::error!("cannot reload the HTTP users and certificate, so the old ones stay in use: {error:#}")

@@ -16,7 +16,7 @@ use super::body::ResponseBody;
 use crate::control::{Request, Verb};
 use crate::daemon::collector::{REPORT_CACHE_TIME, copies, report};
 use crate::daemon::server::ReplySink;
-use crate::daemon::{storage_status, verbs};
+use crate::daemon::{health, storage_status, verbs};
 use crate::io::task::spawn;
 use crate::watch::check::{Check, CheckScope, failure_reason, lag_bytes};
 use crate::watch::metrics;
@@ -89,7 +89,7 @@ async fn route(server: &HttpServer, head: &Parts) -> Result<Response, HttpError>
     }
     match path {
         "/metrics" => {
-            let report = report(&server.node, REPORT_CACHE_TIME).await;
+            let report = health::report(&server.node).await.report;
             let text = metrics::render_with(&report, &storage_status::supplement(&server.node).await);
             Ok(full_response(Code::OK, "text/plain; version=0.0.4", text))
         }
@@ -98,7 +98,7 @@ async fn route(server: &HttpServer, head: &Parts) -> Result<Response, HttpError>
             report(&server.node, REPORT_CACHE_TIME).await;
             Ok(json(&copies(&server.node).await))
         }
-        "/report" => Ok(json(&*report(&server.node, REPORT_CACHE_TIME).await)),
+        "/report" => Ok(json(&health::report(&server.node).await)),
         "/actions" => {
             let allowed = ACTIONS.iter().filter(|_| user.as_ref().is_some_and(|user| user.is_operator));
             Ok(json(&allowed.map(|(name, ..)| name).collect::<Vec<_>>()))

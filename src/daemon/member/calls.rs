@@ -12,7 +12,7 @@ use crate::daemon::member_calls::reply;
 use crate::daemon::node::Node;
 use crate::daemon::rollout::{ActiveRollouts, PhaseRequest};
 use crate::daemon::storage_commands::{adopt, probe, users};
-use crate::daemon::{multi_copy, nbd_ports, pools, schedules, snapshots, volume_definitions};
+use crate::daemon::{health, multi_copy, nbd_ports, pools, schedules, snapshots, volume_definitions};
 use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::consensus::MemberCall;
 use crate::manager::{CATALOG_LEVEL_REQUEST, DEFINITION_REQUEST};
@@ -26,6 +26,7 @@ enum Request {
     PoolSetup(pools::SetupRequest),
     Snapshot(snapshots::Question),
     BackupDirectory(PathBuf),
+    Warnings { includes_pools: bool },
     CopyStatus(String),
     VolumeStatus(String),
     VolumeUsers(String),
@@ -47,6 +48,7 @@ impl Request {
             snapshots::TOPIC => from_str(json).map(Self::Snapshot),
             schedules::TOPIC => from_str(json).map(Self::BackupDirectory),
             multi_copy::STATUS_TOPIC => from_str(json).map(Self::CopyStatus),
+            health::TOPIC => from_str(json).map(|includes_pools| Self::Warnings { includes_pools }),
             probe::STATUS_TOPIC => from_str(json).map(Self::VolumeStatus),
             users::TOPIC => from_str(json).map(Self::VolumeUsers),
             probe::HOST_TOPIC => from_str(json).map(Self::VolumeHost),
@@ -84,6 +86,9 @@ fn dispatch(node: Arc<Node>, request: Request, call: MemberCall, rollouts: &mut 
         R::CopyStatus(name) => in_task(async move {
             reply(call, multi_copy::local_copy_status(&node, &name).await.map_err(|error| error.to_string()));
         }),
+        R::Warnings { includes_pools } => {
+            in_task(async move { reply(call, Ok(health::local_warnings(&node, includes_pools).await)) })
+        }
         R::VolumeStatus(name) => in_task(async move { reply(call, Ok(probe::local_status(&node, &name).await)) }),
         R::VolumeUsers(name) => {
             in_task(async move { reply(call, users::local(&node, &name).await.map_err(|error| error.message)) })

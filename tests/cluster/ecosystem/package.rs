@@ -81,7 +81,7 @@ fn an_upgrade_is_no_error_for_a_client_also_from_a_damaged_state() {
     );
     // The runbook's indented commands are safe to run at any time. The first one fails if the cluster is unhealthy.
     let runbook = testbed.sh(0, "shimai runbook");
-    assert!(runbook.contains("    shimai node standby alpha") && runbook.contains("/dev/vg/data"), "{runbook}");
+    assert!(runbook.contains("&& shimai node standby alpha") && runbook.contains("/dev/vg/data"), "{runbook}");
     runbook.lines().filter(|line| line.starts_with("    ")).for_each(|line| drop(testbed.wait(0, line)));
     client.assert_progress();
 }

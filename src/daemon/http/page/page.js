@@ -1,7 +1,7 @@
 // Asks for the report every second, draws it anew, and changes in the document only what differs: focus, selection and open
 // explanations stay. All text goes in as text, never as markup.
 
-const LOOK_MS = 1000, PATIENCE_MS = 5000, HISTORY = 60, TIMELINE = 12;
+const LOOK_MS = 1000, PATIENCE_MS = 5000, HISTORY = 60, TIMELINE = 12, NAMES = 6;
 const ACTIONS = {
   verify: 'Verify', 'pause-sync': 'Pause resync of', 'resume-sync': 'Resume resync of',
   standby: 'Standby', unstandby: 'End standby of', cleanup: 'Clear failures of',
@@ -43,10 +43,12 @@ const action = (name, target) => allowed.includes(name) && make('button',
   { type: 'button', 'data-key': `${name} ${target}`, 'data-action': name, 'data-target': target }, `${ACTIONS[name]} ${target}`);
 
 function warnings(all) {
-  return all.length && section('Warnings', all.map(({ subject, fact, rule, command }) =>
-    make('details', { 'data-key': subject + rule },
-      make('summary', {}, make('b', { class: 'busy' }, subject), `: ${fact}`),
+  const names = list => list.slice(0, NAMES).join(', ') + (list.length > NAMES ? ` and ${list.length - NAMES} more` : '');
+  return all.length && section('Warnings', all.map(({ subjects, fact, rule, command, consequences }) =>
+    make('details', { 'data-key': subjects[0] + rule },
+      make('summary', {}, make('b', { class: 'busy' }, names(subjects)), `: ${fact}`),
       make('p', {}, `Why: ${rule}`),
+      consequences.length && make('ul', {}, consequences.map(it => make('li', {}, `${names(it.subjects)}: ${it.fact}`))),
       command && make('p', {}, 'Next: ', make('code', {}, command)))));
 }
 
@@ -199,10 +201,10 @@ function headline(mood, words) {
 }
 
 function draw(report, storage, copyStatuses) {
-  const count = report.warnings.length;
+  const count = report.causes.length;
   find('#node').textContent = report.node;
   headline(count ? 'busy' : 'good', count ? `${count} warning${count > 1 ? 's' : ''}` : 'All is well');
-  const parts = [warnings(report.warnings), report.cluster && cluster(report.cluster), volumes(storage.volumes), pools(storage),
+  const parts = [warnings(report.causes), report.cluster && cluster(report.cluster), volumes(storage.volumes), pools(storage),
     report.resources.map(it => resource(it, new Map(Object.entries(copyStatuses)).get(it.status.name))), timeline(report.timeline)];
   update(find('#view'), make('div', { id: 'view' }, parts.map(part => make('div', {}, part))));
 }
