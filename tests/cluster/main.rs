@@ -10,6 +10,7 @@
 //! served at the same time, both disks are identical, and the volume is served again.
 
 mod activity_log;
+mod advice;
 mod agent_output;
 mod agents;
 mod alerts;
