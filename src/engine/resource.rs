@@ -523,6 +523,13 @@ impl ResourceLoop {
         if self.resource.role() != Role::Primary && self.nbd.has_volume_clients() {
             self.nbd.close_volume_clients("the resource is no longer Primary here");
         }
+        if self.resource.is_lease_withdrawn() {
+            self.nbd.abort_tcp_clients(
+                "the lease has expired, and another node may be Primary",
+                self.now,
+                &mut self.ring,
+            );
+        }
         self.end_stale_exports();
         let resource = &self.resource;
         self.links.listen(|peer| resource.expects(peer), self.now, &mut self.ring);

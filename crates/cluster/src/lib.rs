@@ -32,6 +32,7 @@ mod misconfiguration;
 pub mod plan;
 pub mod policy;
 pub mod quorum;
+mod relations;
 pub mod report;
 pub mod rule;
 #[cfg(test)]

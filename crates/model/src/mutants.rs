@@ -166,6 +166,14 @@ pub enum Mutant {
     ReplyAfterInSyncCopyRefused = 128,
     /// A peer that returns in time gets no retransmission.
     NoRetransmitAfterReconnect = 129,
+    /// Sessions end one lease period after the lease, although they should wait for the end of the outage.
+    OutageEndsSessions = 145,
+    /// Sessions and services wait for a lease beyond the self-stop timeout.
+    OutageWaitNeverEnds = 146,
+    /// A Primary without a lease keeps the clients that could reach its successor.
+    OutageKeepsRemoteClients = 147,
+    /// The node that reconnects last after an outage is declared lost.
+    OutageLosesLateNode = 148,
     /// An overwritten write is retransmitted with its own, older data.
     RetransmitOverwrittenData = 160,
     /// A restarted daemon continues a tenure although another node has held the grant meanwhile.

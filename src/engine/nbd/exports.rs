@@ -166,6 +166,11 @@ impl Exports<'_> {
         if self.resource.role() != Role::Primary {
             return Some(not_primary_message(&self.resource.status(self.now)));
         }
+        if self.resource.is_lease_withdrawn() {
+            return Some(format!(
+                "the lease of {name} has expired on this node, and another node may be Primary; run `shimai quorum status`"
+            ));
+        }
         if let Some(requested) = tenure.filter(|_| tenure != self.resource.tenure()) {
             return Some(format!(
                 "{name} is no longer served in tenure {requested}: another node may have written since, so drop cached \

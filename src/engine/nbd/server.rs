@@ -522,6 +522,18 @@ impl NbdServer {
         }
     }
 
+    /// Disconnects the TCP clients of live volumes without any further reply, so that they resend their requests. The requests
+    /// that wait in the replica stay ahead of those of a later connection.
+    pub(in crate::engine) fn abort_tcp_clients(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
+        let is_selected = |client: &NbdClient| {
+            let is_tcp = client.host.as_ref().is_some_and(|host| host.parse::<IpAddr>().is_ok());
+            is_tcp && client.stream.is_open() && matches!(client.open, Some(OpenExport::Volume(_)))
+        };
+        for client in self.clients.mark_all_for_service(is_selected) {
+            client.abort(reason, now, ring);
+        }
+    }
+
     /// Closes all clients that have this export open.
     pub(in crate::engine) fn close_export(&mut self, export: OpenExport, reason: &str) {
         for client in self.clients.mark_all_for_service(|client| client.open == Some(export)) {

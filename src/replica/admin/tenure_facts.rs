@@ -39,6 +39,12 @@ impl Resource {
         self.lease.gate().tenure()
     }
 
+    /// True if the cluster manager has withdrawn an expired lease, so that remote clients should look for another Primary.
+    #[must_use]
+    pub fn is_lease_withdrawn(&self) -> bool {
+        self.lease.gate().is_withdrawn()
+    }
+
     /// The resource's state for the cluster manager. Cheap, because it is called after each pass of the event loop.
     #[must_use]
     pub fn tenure_facts(&self) -> TenureFacts {

@@ -14,7 +14,8 @@ use crate::replica::index::PeerIndex;
 pub struct Grant {
     /// The epoch of the first grant in this process's unbroken run of grants. No other node has written since.
     pub tenure: u64,
-    /// The end of the lease. Nothing is acknowledged from this instant on, unless the lease is renewed.
+    /// The end of the lease. Nothing is acknowledged from this instant on, unless the lease is renewed. The clock's origin
+    /// means that the manager has withdrawn an expired lease.
     pub lease_end: Instant,
     /// True if the local replica is in the in-sync set. A failed local disk is not.
     pub counts_own: bool,
@@ -58,6 +59,11 @@ impl ReplyGate {
             grant.lease_end <= now && !(Mutant::LoneReplicaIgnoresLease.active() && grant.counted_peers == 0)
         };
         self.is_managed && !self.is_over && self.grant.is_none_or(has_ended)
+    }
+
+    /// True if the lease has been expired for so long that another node may be serving. A renewal is still possible.
+    pub(in crate::replica) fn is_withdrawn(self) -> bool {
+        self.grant.is_some_and(|grant| grant.lease_end == Instant::default())
     }
 
     /// True if a cluster manager, rather than DRBD's rules, decides which node may write.

@@ -5,7 +5,7 @@
 //!   Executor ─▶ agent calls                        membership ─▶ schedule ─▶ Transition ─▶ requests to nodes
 //!      └─▶ volume agent ◀─▶ Holder ◀── renewals ──▶ Leader ◀── promotions wait for their grant
 //!                 └─▶ orders to replicas, and their events (`resource_state`, `volumes`)
-//!   without quorum (`quorum_loss`): a local plan stops this node's services
+//!   without quorum (`quorum_loss`): a local plan stops this node's services; those of a volume wait first (`outage`)
 //! ```
 //!
 //! A promotion takes this path from the plan to the replica. The variants keep the names of the released API.
@@ -43,6 +43,7 @@
 mod event;
 mod leader;
 mod orders;
+mod outage;
 mod planning;
 mod policy;
 mod quorum_loss;
@@ -122,6 +123,7 @@ pub struct Controller {
     leader_state: Option<LeaderState>,
     plans_in_background: bool,
     self_stop_state: quorum_loss::SelfStop,
+    outage: outage::OutageState,
     replacements: replacement::Replacements,
     succession: succession::Succession,
     /// The actions collected while an event is handled.
@@ -159,6 +161,7 @@ impl Controller {
             leader_state: None,
             plans_in_background: false,
             self_stop_state: quorum_loss::SelfStop::default(),
+            outage: outage::OutageState::default(),
             replacements: replacement::Replacements::default(),
             succession: succession::Succession::default(),
             actions: Vec::new(),
@@ -280,6 +283,7 @@ impl Controller {
         }
         loop {
             self.drive_holder(HolderEvent::Tick);
+            self.settle_outage();
             self.drive_executor(node::Event::Tick);
             self.settle_orders();
             self.sync_replicas();
@@ -308,8 +312,10 @@ impl Controller {
             return;
         }
         if let Some(configuration) = self.state.configuration() {
-            self.lease_bound_services = self_stop::lease_bound_services(&crate::effective::compiled(configuration));
+            let compiled = crate::effective::compiled(configuration);
+            self.lease_bound_services = self_stop::lease_bound_services(&compiled);
             let modes = management_modes(configuration, &self.state.status, &self.node);
+            self.configure_outages(&compiled);
             self.drive_executor(node::Event::Cares { revision: self.state.revision(), cares: modes });
         }
         self.on_change("the configuration");

@@ -6,6 +6,9 @@
 //!
 //! The node computes and runs this plan by itself, without the cluster log, and only for its own services. The other
 //! members learn the result when it rejoins, because its services are then probed again.
+//!
+//! The steps for a served volume and its services are held while its sessions wait for the lease (`outage`). They run when
+//! those sessions end, even if quorum is back by then, and never if the lease is renewed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,13 +17,14 @@ use super::{Action, Controller, LogLevel};
 use crate::agent::result::is_expected;
 use crate::configuration::{NoQuorum, Role};
 use crate::effective;
+use crate::execution::node::Pause;
 use crate::execution::transition;
 use crate::execution::transition::ConcurrencyLimits;
 use crate::execution::{Executor, Transition, node};
 use crate::fencing::device::FenceDevice;
 use crate::grants::SELF_STOP_TIMEOUT;
 use crate::history::Report;
-use crate::plan::Task;
+use crate::plan::{self, Task};
 use crate::schedule;
 use crate::state::{Entry, LeaderId};
 use crate::status::JoinState;
@@ -58,8 +62,12 @@ pub(super) struct SelfStop {
     required_stops: BTreeMap<String, &'static str>,
     /// Whether the services in `required_stops` have been killed. This happens only once, or it would also kill the retried stop.
     has_killed: bool,
-    /// Whether a self-stop plan had any actions.
-    has_acted: bool,
+    /// The services whose steps are held.
+    held: BTreeSet<String>,
+    /// The actions of the plan that are held.
+    held_actions: Vec<plan::Action>,
+    /// The services with an action that was not held, in any plan since quorum was lost.
+    affected: BTreeSet<String>,
     /// When quorum returned.
     quorum_regained_at: Option<Instant>,
     /// Whether the cluster log has recorded this node's absence.
@@ -69,6 +77,14 @@ pub(super) struct SelfStop {
 }
 
 impl SelfStop {
+    /// What the executor that serves the leader must not run. A monitor would report a self-stop as a failure. A probe before
+    /// the stop would find the service active on two nodes, and the leader would restart it on the other one too.
+    pub(super) fn pauses(&self) -> impl Iterator<Item = (String, Pause)> {
+        let is_running = self.work.as_ref().is_some_and(|(_, transition)| transition.end().is_none());
+        let stopping = self.required_stops.keys().filter(move |_| is_running).map(|it| (it.clone(), Pause::Everything));
+        self.affected.iter().map(|it| (it.clone(), Pause::Monitors)).chain(stopping)
+    }
+
     fn record_result(&mut self, now: Instant, report: &Report) {
         let Report::Operation { service, record, .. } = report else { return };
         if !(record.is_answered && is_expected(record.code, record.expected)) {
@@ -104,13 +120,16 @@ impl Controller {
 
     pub(super) fn settle_self_stop(&mut self) {
         let now = self.now;
+        if !self.self_stop_state.held.is_empty() {
+            self.release_held_steps();
+        }
         if self.membership.has_quorum {
             return self.on_quorum_regained(now);
         }
         if self.membership.freezes || self.succession.may_wait_for_quorum(now) {
             return self.self_stop_state.quorum_lost_at = None;
         }
-        let is_finished = self.self_stop_state.work.as_ref().is_some_and(|(_, transition)| transition.end().is_some());
+        let is_finished = self.self_stop_state.work.as_ref().is_some_and(|(_, transition)| transition.is_at_rest());
         if is_finished
             && (self.is_plan_stale() || self.self_stop_state.failed_at.is_some_and(|at| now.since(at) >= RETRY_DELAY))
         {
@@ -127,12 +146,32 @@ impl Controller {
             }
             let work = self.plan_self_stop();
             self.self_stop_state.work = Some(work);
+            self.self_stop_state.held = &self.services_that_wait() - &self.self_stop_state.affected;
+            self.release_held_steps();
         }
         self.drive_self_stop(node::Event::Tick);
         // The other nodes count from the expiry of the lease, which leaves one lease period for the kill.
         if now.since(since) >= SELF_STOP_TIMEOUT && !std::mem::replace(&mut self.self_stop_state.has_killed, true) {
             self.kill_unstopped();
         }
+    }
+
+    /// Starts the steps of the services that do not wait for a lease, or no longer do.
+    fn release_held_steps(&mut self) {
+        let waiting = self.services_that_wait();
+        let SelfStop { work: Some((_, transition)), held, held_actions, .. } = &mut self.self_stop_state else {
+            return;
+        };
+        held.retain(|service| waiting.contains(service));
+        transition.hold(held.clone());
+        let released: Vec<_> = held_actions.extract_if(.., |action| !held.contains(&action.service)).collect();
+        for action in released {
+            if self.self_stop_state.warnings_logged.insert(action.to_string()) {
+                self.log(LogLevel::Warn, format!("this node has no quorum: {action}"));
+            }
+            self.self_stop_state.affected.insert(action.service);
+        }
+        self.drive_self_stop(node::Event::Tick);
     }
 
     fn kill_unstopped(&mut self) {
@@ -145,25 +184,39 @@ impl Controller {
         self.actions.extend(calls.map(Action::Kill));
     }
 
-    /// Lets a running self-stop finish after quorum returns. If the cluster never noticed the absence, reports this
-    /// node as left, because the log still shows the stopped services as running.
+    /// Lets a running self-stop finish after quorum returns. Held steps are dropped once the lease is renewed.
     fn on_quorum_regained(&mut self, now: Instant) {
         (self.self_stop_state.quorum_lost_at, self.self_stop_state.has_killed) = (None, false);
         let Some((_, transition)) = &self.self_stop_state.work else {
             return self.self_stop_state = SelfStop::default();
         };
-        if transition.end().is_none() {
+        if !transition.is_at_rest() || (!self.self_stop_state.held.is_empty() && self.awaits_renewal()) {
             self.self_stop_state.quorum_regained_at = Some(now);
             return self.drive_self_stop(node::Event::Tick);
         }
         let since = *self.self_stop_state.quorum_regained_at.get_or_insert(now);
         // Allow time for the log entries about the absence to arrive.
         if now.since(since) >= self.timing.lease() / 2 {
-            let SelfStop { has_acted, is_absence_logged, .. } = std::mem::take(&mut self.self_stop_state);
-            if has_acted && !is_absence_logged {
-                let (node, at) = (self.node.clone(), Some(self.date));
-                self.report(Report::Left { node, at });
+            let SelfStop { affected, is_absence_logged, .. } = std::mem::take(&mut self.self_stop_state);
+            if !affected.is_empty() && !is_absence_logged {
+                self.report_self_stop(affected);
             }
+        }
+    }
+
+    /// Has the leader probe these services, which the log still shows as running because the cluster never noticed the absence.
+    fn report_self_stop(&mut self, services: BTreeSet<String>) {
+        for service in &services {
+            self.executor.cancel_monitors(service);
+        }
+        self.drive_executor(node::Event::Tick);
+        if self.services_that_wait().is_empty() {
+            let (node, at) = (self.node.clone(), Some(self.date));
+            return self.report(Report::Left { node, at });
+        }
+        // Leaving would start a failover of the volumes that this node has kept.
+        for service in services {
+            self.report(Report::Cleanup { service: Some(service), node: Some(self.node.clone()) });
         }
     }
 
@@ -203,17 +256,12 @@ impl Controller {
                 && !is_replica
                 && devices.iter().all(|it| it.name != placement.service)
         });
-        for action in &plan.actions {
-            if self.self_stop_state.warnings_logged.insert(action.to_string()) {
-                self.log(LogLevel::Warn, format!("this node has no quorum: {action}"));
-            }
-        }
         let ending = |task, name| {
             plan.actions.iter().filter(move |it| it.task == task).map(move |it| (it.service.clone(), name))
         };
         self.self_stop_state.required_stops =
             ending(Task::Demote, "demote").chain(ending(Task::Stop, "stop")).collect();
-        self.self_stop_state.has_acted |= !plan.actions.is_empty();
+        self.self_stop_state.held_actions.clone_from(&plan.actions);
         state.status = status;
         let leader = LeaderId { term: u64::MAX, member: 0 };
         let executor = self.executor.successor();

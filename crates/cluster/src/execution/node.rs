@@ -89,7 +89,17 @@ pub struct Executor {
     requested_steps: BTreeSet<usize>,
     revision: u64,
     modes: BTreeMap<String, ManagementMode>,
+    pauses: BTreeMap<String, Pause>,
     services: BTreeMap<String, ServiceOperations>,
+}
+
+/// Which operations of a service the executor does not start for now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pause {
+    /// The repetitions of recurring operations. The result of a running one is discarded.
+    Monitors,
+    /// Those, and the one-off operations.
+    Everything,
 }
 
 /// The node-level context that the executor passes to each service.
@@ -120,6 +130,7 @@ impl Executor {
             requested_steps: BTreeSet::new(),
             revision: 0,
             modes: BTreeMap::new(),
+            pauses: BTreeMap::new(),
             services: BTreeMap::new(),
         }
     }
@@ -155,12 +166,25 @@ impl Executor {
             Event::Cares { revision, cares: modes } => self.on_modes(revision, modes, actions),
             Event::Leader(leader) => self.on_leader(leader),
         }
-        for service in self.services.values_mut() {
+        for (name, service) in &mut self.services {
+            service.set_pause(self.pauses.get(name).copied());
             let last_call = &mut self.last_call;
             let mut context = NodeContext { node: &self.node, incarnation: self.incarnation, last_call, now, date };
             service.advance(&mut context, actions);
         }
         self.services.retain(|_, service| !service.is_empty());
+    }
+
+    /// Replaces the pauses of all services. They take effect with the next event.
+    pub(crate) fn set_pauses(&mut self, pauses: BTreeMap<String, Pause>) {
+        self.pauses = pauses;
+    }
+
+    /// Cancels the recurring operations of a service that was stopped outside this executor.
+    pub(crate) fn cancel_monitors(&mut self, name: &str) {
+        if let Some(service) = self.services.get_mut(name) {
+            service.cancel_all(&self.node);
+        }
     }
 
     /// Restarts the timeout of a running call if `may_extend` accepts the call, and returns whether it did.

@@ -15,7 +15,7 @@ mod status;
 mod steps;
 mod stop_order;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::requests::{RequestBuilder, StepRequest};
@@ -177,6 +177,8 @@ pub struct Transition {
     abort: Option<AbortReason>,
     /// Whether a monitor was cancelled outside the plan, which requires a new plan at the end.
     has_side_effects: bool,
+    /// The services whose steps do not start for now.
+    held: BTreeSet<String>,
 }
 
 impl Transition {
@@ -200,7 +202,7 @@ impl Transition {
             state: StepState::Waiting,
         });
         let (steps, revision) = (steps.collect(), state.revision());
-        Self { leader, number, revision, limits, steps, abort: None, has_side_effects: false }
+        Self { leader, number, revision, limits, steps, abort: None, has_side_effects: false, held: BTreeSet::new() }
     }
 
     /// Processes an event, and appends the actions for the steps to start or resend.
@@ -239,6 +241,16 @@ impl Transition {
     #[must_use]
     pub fn halted(&self) -> Option<&AbortReason> {
         self.abort.as_ref()
+    }
+
+    /// Replaces the services whose steps do not start. That takes effect with the next event.
+    pub(crate) fn hold(&mut self, services: BTreeSet<String>) {
+        self.held = services;
+    }
+
+    /// Whether the transition has ended, or has only steps left that are held or wait for held ones.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.end().is_some() || !self.steps.iter().any(TransitionStep::is_running)
     }
 
     fn abort(&mut self, reason: AbortReason) {
@@ -363,7 +375,9 @@ impl Transition {
             has_changed = false;
             let mut ready = Vec::new();
             for index in 0..self.steps.len() {
-                if self.steps[index].state != StepState::Waiting || !self.is_ready(index) {
+                let step = &self.steps[index];
+                let is_held = self.held.contains(&step.description.action.service);
+                if step.state != StepState::Waiting || is_held || !self.is_ready(index) {
                     continue;
                 }
                 if self.steps[index].request == StepRequest::ByFencing {

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::lease::{LeaseTiming, Permit, Renewal, RenewalReply};
-use super::lease_state::{HolderContext, LeaseState, RoleStep};
+use super::lease_state::{HolderContext, LeaseState, OutageWait, RoleStep};
 use super::record::{GrantEntry, Grantee};
 use crate::state::{ClusterState, Incarnation};
 use shimai_model::ids::Ticket;
@@ -148,7 +148,7 @@ pub enum Action {
         /// The new current UUID of each volume.
         generations: BTreeMap<u16, u64>,
     },
-    /// The lease expired a lease period ago: close client sessions with errors, stop services, then reply with
+    /// The lease was not renewed in time: close client sessions with errors, stop services, then reply with
     /// `Stopped`.
     Suspend {
         /// The resource's name.
@@ -245,6 +245,19 @@ impl Holder {
     /// node is alive.
     pub fn set_freezes(&mut self, freezes: bool) {
         self.settings.freezes = freezes;
+    }
+
+    /// Sets how long the sessions of these resources wait for an expired lease. All others get `OutageWait::Minimal`.
+    pub(crate) fn set_outage_wait<'a>(&mut self, wait: OutageWait, resources: impl Iterator<Item = &'a String>) {
+        self.leases.values_mut().for_each(|lease| lease.outage_wait = OutageWait::Minimal);
+        for resource in resources {
+            self.leases.entry(resource.clone()).or_default().outage_wait = wait;
+        }
+    }
+
+    /// The serving resources whose sessions would wait during an outage, each with the end of its lease.
+    pub(crate) fn awaitable_leases(&self) -> impl Iterator<Item = (&str, Instant)> {
+        self.leases.iter().filter_map(|(resource, lease)| Some((resource.as_str(), lease.awaitable_lease()?)))
     }
 
     /// Processes an event and appends the resulting actions. `state` is this member's applied state, and `now` must be

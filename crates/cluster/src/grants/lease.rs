@@ -129,7 +129,8 @@ pub struct Permit {
     /// The first epoch of this process's unbroken run of grants. A client session belongs to one tenure and ends with
     /// it.
     pub tenure: u64,
-    /// When the lease expires. No reply may be sent after that.
+    /// When the lease expires. No reply may be sent after that. The clock's origin withdraws a lease that expired a
+    /// lease period ago: another node may be serving, so clients that can reach it are disconnected.
     pub ends: Instant,
     /// The nodes that must have a write before it is acknowledged. Includes this node unless its disk has failed.
     pub counted: BTreeSet<String>,

@@ -5,7 +5,7 @@
 //!      ▼              ▼
 //!   Close → Disk → Serve → (serving) ─▶ Quiesce ─▶ Release applied      (an operator or the plan moves it)
 //!                    ▲         │
-//!                    └─────────┘ the lease expired one lease period ago: sessions end
+//!                    └─────────┘ the lease was not renewed in time (`OutageWait`): sessions end
 //! ```
 //!
 //! The plan starts virtual IPs and services after `Serve`, and stops them before `Quiesce`.
@@ -14,6 +14,7 @@
 //! is proposed. It is removed only after the record has dropped it and the resulting generation is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::holder::{Action, Settings};
 use super::lease::Permit;
@@ -23,6 +24,22 @@ use crate::state::Incarnation;
 use shimai_model::ids::Ticket;
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
+
+/// How long after the last renewal the sessions end under `OutageWait::Limited`. The rest of the self-stop timeout is left
+/// for stopping services.
+pub(crate) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// How long the local sessions of a serving resource wait for the renewal of an expired lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum OutageWait {
+    /// One lease period.
+    #[default]
+    Minimal,
+    /// Until `OUTAGE_TIMEOUT`.
+    Limited,
+    /// Until this node learns of another grant.
+    Unlimited,
+}
 
 /// A step in the promotion or demotion of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,6 +84,7 @@ pub(super) struct LeaseState {
     pub(super) inherited: Option<(u64, u64)>,
     /// Since when the dependent services must stop, and whether they were killed.
     stopping: Option<(Instant, bool)>,
+    pub(super) outage_wait: OutageWait,
 }
 
 /// The additional state while this node holds the grant.
@@ -122,6 +140,11 @@ impl LeaseState {
     /// The epoch, if this process holds the resource and has not demoted it yet.
     pub(super) fn active_epoch(&self) -> Option<u64> {
         self.epoch().filter(|_| self.held.as_ref().is_some_and(|held| held.stage != RoleStage::Demoted))
+    }
+
+    /// The end of the lease, if the resource serves and its sessions would wait during an outage.
+    pub(super) fn awaitable_lease(&self) -> Option<Instant> {
+        self.held.as_ref().filter(|held| held.outage_wait(self.outage_wait) != OutageWait::Minimal)?.expires_at
     }
 
     /// The version of the grant record that was processed last.
@@ -341,9 +364,11 @@ impl LeaseState {
         }
     }
 
-    /// Suspends serving one lease period after the lease has expired.
+    /// Suspends serving when the wait for a renewal is over.
     fn suspend_if_expired(&mut self, context: &mut HolderContext<'_>) {
-        let is_due = |held: &&mut HeldGrant| held.suspend_at(context.settings).is_some_and(|at| at <= context.now);
+        let wait = self.outage_wait;
+        let is_due =
+            |held: &&mut HeldGrant| held.suspend_at(context.settings, wait).is_some_and(|at| at <= context.now);
         let Some(held) = self.held.as_mut().filter(is_due) else { return };
         let is_leaving =
             matches!(held.stage, RoleStage::Ready(RoleStep::Quiesce) | RoleStage::Running(RoleStep::Quiesce, _));
@@ -355,7 +380,7 @@ impl LeaseState {
     pub(super) fn next_deadline(&self, settings: &Settings) -> Option<Instant> {
         let stop =
             self.stopping.filter(|(_, is_killed)| !is_killed).map(|(since, _)| since + settings.self_stop_timeout);
-        stop.into_iter().chain(self.held.as_ref().and_then(|held| held.suspend_at(settings))).min()
+        stop.into_iter().chain(self.held.as_ref().and_then(|held| held.suspend_at(settings, self.outage_wait))).min()
     }
 
     /// Asserts all invariants.
@@ -391,8 +416,27 @@ impl HeldGrant {
         }
     }
 
+    /// The wait that applies now. A promotion has no sessions to keep, and a demotion must not be delayed.
+    fn outage_wait(&self, configured: OutageWait) -> OutageWait {
+        match configured {
+            _ if self.stage != RoleStage::Serving || Mutant::OutageEndsSessions.active() => OutageWait::Minimal,
+            OutageWait::Limited if Mutant::OutageWaitNeverEnds.active() => OutageWait::Unlimited,
+            configured => configured,
+        }
+    }
+
     /// When sessions end, unless the lease is renewed before.
-    fn suspend_at(&self, settings: &Settings) -> Option<Instant> {
+    fn suspend_at(&self, settings: &Settings, wait: OutageWait) -> Option<Instant> {
+        let withdraw_at = self.withdraw_at(settings)?;
+        match self.outage_wait(wait) {
+            OutageWait::Minimal => Some(withdraw_at),
+            OutageWait::Limited => Some(withdraw_at + OUTAGE_TIMEOUT.saturating_sub(settings.timing.lease() * 2)),
+            OutageWait::Unlimited => None,
+        }
+    }
+
+    /// When the lease is withdrawn from the data path, unless it is renewed before. The next renewal attempt notices that.
+    fn withdraw_at(&self, settings: &Settings) -> Option<Instant> {
         self.expires_at.filter(|_| self.admits_clients && !settings.freezes).map(|ends| ends + settings.timing.lease())
     }
 
@@ -500,6 +544,9 @@ impl HeldGrant {
         self.required = target;
         let may_serve = self.has_verified_disk() && record.holder.is_some();
         if let Some(ends) = self.expires_at.filter(|_| may_serve) {
+            let is_withdrawn = self.withdraw_at(context.settings).is_some_and(|at| at <= context.now)
+                && !Mutant::OutageKeepsRemoteClients.active();
+            let ends = if is_withdrawn { Instant::default() } else { ends };
             let permit = Permit { epoch: self.epoch, tenure: self.tenure, ends, counted: self.required.clone() };
             if self.sent_permit.as_ref() != Some(&permit) {
                 self.sent_permit = Some(permit.clone());

@@ -48,6 +48,7 @@ pub use holder::{Action as HolderAction, Event as HolderEvent, Holder, SELF_STOP
 pub use leader::{Action as LeaderAction, Event as LeaderEvent, Leader};
 pub use lease::{LeaseTiming, Permit, Renewal, RenewalReply, TimingError};
 pub use lease_state::RoleStep;
+pub(crate) use lease_state::{OUTAGE_TIMEOUT, OutageWait};
 pub use quorum_disk::{QuorumMark, Vote};
 pub use record::{ForcedGrant, GenerationChain, GrantEntry, GrantLedger, GrantRefusal, Grantee, HolderClaim, Record};
 pub use shimai_model::mutants::mutant;

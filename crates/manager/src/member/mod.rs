@@ -458,6 +458,7 @@ impl MemberTask {
             }
             MemberRequest::PrepareToExit { reply } => {
                 self.thaw();
+                self.controller.give_up_waiting_for_quorum();
                 let _ = reply.send(self.controller.rest());
             }
         }

@@ -7,6 +7,7 @@ use crate::controller::{Controller, LogLevel};
 use crate::history::Report;
 use crate::state::MemberKind;
 use crate::{domain, effective};
+use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
 /// The leader's state for checking heartbeats.
@@ -34,6 +35,8 @@ impl NodeMonitor {
 impl Controller {
     /// Proposes a join for each node that is in contact again, and a loss for each that timed out or restarted.
     pub(super) fn update_membership(&mut self) {
+        // After an outage of the whole network, a majority may reconnect before the Primary does.
+        let may_be_reconnecting = self.is_recovering_from_outage() && !Mutant::OutageLosesLateNode.active();
         let Some(leader_state) = &mut self.leader_state else { return };
         let (now, at) = (self.now, Some(self.date));
         // Several heartbeats may be late on a busy machine.
@@ -76,7 +79,9 @@ impl Controller {
             // The daemon of a planned replacement is not lost, and its successor joins.
             let is_replaced = self.replacements.is_planned(name);
             reports.push(match (is_active && (is_known || !is_replaced), is_reachable) {
-                (true, _) if !is_replaced && (has_timed_out || !is_known) => Report::Lost { node, at },
+                (true, _) if !is_replaced && ((has_timed_out && !may_be_reconnecting) || !is_known) => {
+                    Report::Lost { node, at }
+                }
                 (false, true) if contact.is_some() && is_latest && !has_ended => {
                     Report::Joined { node, daemon: incarnation, at }
                 }
@@ -160,7 +165,11 @@ mod tests {
     fn leader_does_not_count_its_own_outage_towards_a_heartbeat_timeout() {
         let times = || (0..50).map(|sample| sample * 100);
         assert_eq!(lost_at(times().map(|at| (at, at > 200))), Some(1000));
-        assert_eq!(lost_at(times().map(|at| (at, !(600..=2000).contains(&at)))), Some(3000), "the leader was cut off");
+        assert_eq!(
+            lost_at(times().map(|at| (at, !(600..=2000).contains(&at)))),
+            Some(3600),
+            "the leader was cut off for 1.5 s, and waits as long again"
+        );
         assert_eq!(
             lost_at(times().filter(|at| !(300..2000).contains(at)).map(|at| (at, true))),
             Some(3000),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::super::{ManagementMode, OperationId, OperationKey, ResultContext};
 use super::activity::Activity;
-use super::{Action, NodeContext, is_allowed, key};
+use super::{Action, NodeContext, Pause, is_allowed, key};
 use crate::agent::result::is_expected;
 use crate::agent::{AgentCall, AgentResult};
 use crate::digest;
@@ -82,6 +82,7 @@ pub(super) struct ServiceOperations {
     activity: Activity,
     /// Whether the last start or monitor has failed. The next stop is then a recovery, which the agent cannot refuse.
     has_failed: bool,
+    pause: Option<Pause>,
 }
 
 /// The operation name under which a result is recorded. A successful reload counts as a start with the new parameters.
@@ -102,6 +103,11 @@ impl RecurringOperation {
     ) -> Self {
         Self { operation_id: Some(operation_id), call, result_context, due, last_result: None, run: None }
     }
+
+    /// Whether the operation may run. The first run is never paused, because a transition waits for its result.
+    fn may_run(&self, pause: Option<Pause>) -> bool {
+        pause.is_none() || self.operation_id.is_some()
+    }
 }
 
 impl ServiceOperations {
@@ -114,10 +120,20 @@ impl ServiceOperations {
         (self.started, self.activity) = (None, Activity::Unknown);
     }
 
+    pub(super) fn set_pause(&mut self, pause: Option<Pause>) {
+        self.pause = pause;
+        self.recurring.values_mut().filter(|monitor| !monitor.may_run(pause)).for_each(|monitor| monitor.run = None);
+    }
+
+    /// Whether a call may start. The queued calls have their numbers, so a monitor must not overtake them.
+    fn may_begin(&self) -> bool {
+        self.running.is_none() && (self.queue.is_empty() || self.pause != Some(Pause::Everything))
+    }
+
     /// Starts the next due call, fails an overdue one, and proposes the next unrecorded result.
     pub(super) fn advance(&mut self, context: &mut NodeContext<'_>, actions: &mut Vec<Action>) {
         self.fail_overdue(context);
-        if self.running.is_none() {
+        if self.may_begin() {
             match self.queue.pop_front() {
                 Some(queued) => self.begin_queued(context, queued, actions),
                 None => self.begin_recurring(context, actions),
@@ -147,8 +163,12 @@ impl ServiceOperations {
     }
 
     fn begin_recurring(&mut self, context: &mut NodeContext<'_>, actions: &mut Vec<Action>) {
-        let due =
-            self.recurring.values_mut().filter(|monitor| monitor.due <= context.now).min_by_key(|monitor| monitor.due);
+        let pause = self.pause;
+        let due = self
+            .recurring
+            .values_mut()
+            .filter(|monitor| monitor.may_run(pause) && monitor.due <= context.now)
+            .min_by_key(|monitor| monitor.due);
         if let Some(monitor) = due {
             let number = context.next_call();
             monitor.run = Some(number);
@@ -378,7 +398,8 @@ impl ServiceOperations {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let running = self.running.as_ref();
         let end = running.filter(|running| !running.has_timed_out).map(|running| running.deadline);
-        let monitor = self.recurring.values().map(|monitor| monitor.due).min().filter(|_| running.is_none());
+        let monitors = self.recurring.values().filter(|monitor| monitor.may_run(self.pause));
+        let monitor = monitors.map(|monitor| monitor.due).min().filter(|_| self.may_begin());
         let report = self.proposed_at.map(|proposed| proposed + REPORT_RETRY_INTERVAL);
         [end, monitor, report].into_iter().flatten().min()
     }
@@ -412,7 +433,7 @@ impl ServiceOperations {
         for run in runs {
             assert!(self.runs(run), "{name}: a monitor waits for a call that does not run");
         }
-        let is_busy = self.running.is_some() || self.queue.is_empty();
+        let is_busy = !self.may_begin() || self.queue.is_empty();
         assert!(is_busy, "{name}: an operation waits although no call is running");
         assert!(
             self.unrecorded.is_empty() || self.proposed_at.is_some(),
