@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use super::LeaderTerm;
 use crate::commands::ConfigurationChange;
-use crate::execution::Transition;
 use crate::execution::transition::ConcurrencyLimits;
+use crate::execution::{OperationKey, Transition, deferral};
 use crate::grants::LeaseTiming;
 use crate::plan::{Action, Plan, Task};
 use crate::state::ClusterState;
@@ -37,6 +37,8 @@ pub struct PlanRequest {
     pub(super) last_contacts: BTreeMap<String, Instant>,
     /// The nodes whose daemon has just been replaced. Until they are probed, their services seem to be stopped.
     pub(super) nodes_to_probe: BTreeSet<String>,
+    /// The operations that earlier transitions have left running, each with its node.
+    pub(super) in_flight: Vec<(String, OperationKey)>,
     pub(super) now: Instant,
     pub(super) date: Timestamp,
     pub(super) timing: LeaseTiming,
@@ -73,7 +75,7 @@ impl PlanRequest {
     /// Runs the scheduler.
     #[must_use]
     pub fn compute(self) -> ComputedPlan {
-        let configuration = effective::configuration(&self.state);
+        let mut configuration = effective::configuration(&self.state);
         let mut status = effective::status(&self.state, true);
         effective::add_cluster_attributes(&mut status, &self.state.name, Some(&self.leader));
         let self_stop_deadline = self_stop::mark_possibly_running(
@@ -91,6 +93,7 @@ impl PlanRequest {
         }
         let move_cleanup =
             domain::settle(&effective::written(&self.state), &status, self.date, &plan).filter(|_| !is_partial);
+        deferral::defer_related(&mut plan, &mut configuration, &self.state, &self.in_flight);
         let transition = (!plan.actions.is_empty()).then(|| {
             let limit = |count: usize| (count > 0).then_some(count);
             let node = limit(configuration.pace.node_actions_max).or(Some(NODE_ACTIONS_DEFAULT));

@@ -1,7 +1,8 @@
-//! Before its first plan, a new leader waits for the operations that its predecessor started.
+//! Tracks the operations that outlast their transition: those of a former leader, and slow ones.
 //!
-//! It asks every node until that node has nothing in flight. So no operation starts a second time while the first still
-//! runs, and no plan is made before its result is known. Lost nodes are not waited for.
+//! A new leader asks every node before its first plan, and again until that node has nothing in flight. Plans leave the
+//! resources of these operations alone (`deferral`), so no operation starts a second time while the first still runs. Lost
+//! nodes are not waited for.
 //!
 //! A reply is valid only once this leader has applied all entries that the node had applied when it replied, because
 //! the reply omits results that are already in the log.
@@ -12,6 +13,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::OperationKey;
+use crate::status::OperationRecord;
 use shimai_model::time::Instant;
 
 // The names that release 0.1.0 used.
@@ -80,6 +82,38 @@ impl InFlightQuery {
             self.pending.remove(node);
         } else if let Some(queried) = self.pending.get_mut(node) {
             queried.in_flight = Some(in_flight);
+        }
+    }
+
+    /// Asks a node soon, unless it is being asked already. Plans do not wait for the reply.
+    pub(crate) fn watch(&mut self, now: Instant, node: &str) {
+        let progress = QueryProgress { due: now + RETRY_INTERVAL / 4, in_flight: Some(Vec::new()) };
+        self.pending.entry(node.to_owned()).or_insert(progress);
+    }
+
+    /// The nodes whose first reply is missing.
+    pub(crate) fn silent_nodes(&self) -> impl Iterator<Item = &str> {
+        self.pending.iter().filter(|(_, queried)| queried.in_flight.is_none()).map(|(node, _)| node.as_str())
+    }
+
+    /// The operations that are known to be in flight, each with its node.
+    pub(crate) fn operations(&self) -> impl Iterator<Item = (&str, &InFlight)> {
+        self.status().flat_map(|(node, operations)| operations.iter().map(move |it| (node, it)))
+    }
+
+    /// Whether an earlier transition may have left an operation of this service on this node.
+    pub(crate) fn may_run(&self, node: &str, service: &str) -> bool {
+        let has_service = |known: &Vec<InFlight>| known.iter().any(|it| it.key.service == service);
+        self.pending.get(node).is_some_and(|queried| queried.in_flight.as_ref().is_none_or(has_service))
+    }
+
+    /// Forgets an operation whose result is in the log.
+    pub(crate) fn on_result(&mut self, node: &str, service: &str, record: &OperationRecord) {
+        let Some(known) = self.pending.get_mut(node).and_then(|queried| queried.in_flight.as_mut()) else { return };
+        let key =
+            OperationKey { service: service.into(), operation: record.operation.clone(), interval: record.interval };
+        if let Some(position) = known.iter().position(|it| it.key == key) {
+            known.remove(position);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Runs a plan, with one state machine on the leader (`Transition`) and one on every node (`Executor`).
 //!
 //! ```text
-//! leader   InFlightQuery ─ nothing is in flight ─▶ schedule ─▶ Transition ─▶ NodeRequest
+//! leader   InFlightQuery ─ operations in flight ─▶ schedule ─▶ Transition ─▶ NodeRequest
 //!                                                                  ▲              ▼
 //! log                                                           Report ◀───── Executor ─▶ one call per service at a time
 //! ```
@@ -11,6 +11,7 @@
 //!
 //! `schedule` computes the plan. `manager` runs agents and carries messages.
 
+pub(crate) mod deferral;
 pub mod in_flight;
 pub mod node;
 mod requests;

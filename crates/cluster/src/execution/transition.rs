@@ -11,6 +11,7 @@
 //! Invariants: no step starts before its prerequisites are done, or after an abort, and the limits hold. Every
 //! transition ends if its running steps do.
 
+mod slow_calls;
 mod status;
 mod steps;
 mod stop_order;

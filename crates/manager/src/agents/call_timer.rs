@@ -16,7 +16,7 @@ use super::device_users::sysfs_directory;
 use shimai_cluster::agent::AgentCall;
 use shimai_io::file_system::cached_status;
 
-/// The most time that progress adds. The leader makes no new plan during an operation, and a shutdown waits for 20 minutes.
+/// The most time that progress adds. Related resources wait for the operation, and a shutdown waits for 20 minutes.
 const EXTENSION_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// How often progress is measured. It is also the least time that a step gets.

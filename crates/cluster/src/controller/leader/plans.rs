@@ -3,17 +3,20 @@
 //! ```text
 //! elected ─▶ ask for running operations ─▶ plan ─▶ transition ─▶ (something has changed) ─▶ plan …
 //! ```
+//!
+//! A transition that waits only for slow calls is dropped when a new plan is needed. Plans then omit the resources that are
+//! related to those calls, until the calls have ended.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::RECHECK_INTERVAL;
 use super::promotions::PendingPromotion;
+use super::{LeaderState, RECHECK_INTERVAL};
 use crate::controller::planning::{ComputedPlan, PlanRequest, Planning};
 use crate::controller::{Action, Controller, LogLevel};
 use crate::execution::in_flight::InFlight;
 use crate::execution::transition::TransitionEnd;
-use crate::execution::{InFlightQuery, NodeRequest, Transition, transition};
+use crate::execution::{InFlightQuery, NodeRequest, OperationKey, Transition, transition};
 use crate::fencing::unfencing;
 use crate::history::Report;
 use crate::plan::{Plan, Task};
@@ -33,8 +36,10 @@ const DISCARDED_PLANS_MAX: u32 = 2;
 
 /// The leader's state for plans and transitions.
 pub(super) struct PlanState {
-    /// Tracks the nodes that may still run operations for a former leader.
+    /// Tracks the operations of a former leader, and slow ones.
     in_flight_query: InFlightQuery,
+    /// The operations that were in flight when the last plan was requested, each with its node.
+    awaited: Vec<(String, OperationKey)>,
     transition_count: u64,
     transition: Option<Transition>,
     planning: Planning,
@@ -56,6 +61,7 @@ impl PlanState {
     pub(super) fn new(now: Instant, nodes: impl Iterator<Item = String>, transition_count: u64) -> Self {
         Self {
             in_flight_query: InFlightQuery::new(now, nodes),
+            awaited: Vec::new(),
             transition_count,
             transition: None,
             planning: Planning::Idle,
@@ -77,6 +83,36 @@ impl PlanState {
         self.transition.is_none() && !self.is_stale && !self.is_planning_a_change()
     }
 
+    /// Drops the transition if it has ended, or if only slow calls keep a needed plan waiting. Returns whether it did.
+    fn end_transition(&mut self, now: Instant) -> bool {
+        let Some(transition) = &self.transition else { return false };
+        let needs_plan = self.is_stale || transition.halted().is_some();
+        match transition.end() {
+            Some(end) => self.is_stale |= end == TransitionEnd::Again,
+            None if needs_plan && transition.may_be_dropped(now, &self.in_flight_query) => self.is_stale = true,
+            None => return false,
+        }
+        self.transition = None;
+        true
+    }
+
+    fn in_flight(&self) -> Vec<(String, OperationKey)> {
+        self.in_flight_query.operations().map(|(node, it)| (node.to_owned(), it.key.clone())).collect()
+    }
+
+    fn has_awaited_operation_ended(&self) -> bool {
+        let in_flight = self.in_flight();
+        self.awaited.iter().any(|it| !in_flight.contains(it))
+    }
+
+    /// One status line for each operation that is left from an earlier transition.
+    fn awaited_lines(&self) -> Vec<String> {
+        let line = |(node, OperationKey { service, operation, .. }): &(String, OperationKey)| {
+            format!("{operation} of {service} is still running on {node}; related resources wait for it")
+        };
+        self.awaited.iter().take(LINES_MAX).map(line).collect()
+    }
+
     fn is_planning_a_change(&self) -> bool {
         !matches!(self.planning, Planning::Idle) && (self.is_stale || !self.is_recheck)
     }
@@ -93,7 +129,7 @@ impl Controller {
     pub fn work(&self) -> LeaderActivity {
         let idle = |why: String| LeaderActivity { doing: Vec::new(), idle: Some(why) };
         let Some(leader_state) = &self.leader_state else { return idle(format!("{} is not the leader", self.node)) };
-        let busy: Vec<&str> = leader_state.plans.in_flight_query.status().map(|(node, _)| node).collect();
+        let busy: Vec<&str> = leader_state.plans.in_flight_query.silent_nodes().collect();
         let proposed: Vec<&str> = leader_state.nodes.proposals.iter().map(String::as_str).collect();
         match &leader_state.plans.transition {
             Some(transition) => {
@@ -103,6 +139,7 @@ impl Controller {
                 doing.truncate(LINES_MAX);
                 doing.extend((left > 0).then(|| format!("  and {left} more")));
                 doing.extend(leader_state.pending_promotions.iter().map(PendingPromotion::status_line));
+                doing.extend(leader_state.plans.awaited_lines());
                 LeaderActivity { doing, idle: None }
             }
             None if !self.membership.has_quorum => idle("a majority has not confirmed this node as the leader".into()),
@@ -114,6 +151,9 @@ impl Controller {
             }
             None if !proposed.is_empty() => {
                 idle(format!("{} is joining or leaving, and the change is not committed yet", proposed.join(", ")))
+            }
+            None if !leader_state.plans.awaited.is_empty() && !leader_state.plans.is_vetoed => {
+                LeaderActivity { doing: leader_state.plans.awaited_lines(), idle: None }
             }
             None if leader_state.plans.is_planning_a_change() => idle("the scheduler is running".into()),
             None if leader_state.plans.is_vetoed => idle(format!(
@@ -141,15 +181,17 @@ impl Controller {
     }
 
     pub(in crate::controller) fn on_report(&mut self, report: &Report) {
-        if let (
-            Some(leader_state),
-            Report::Lost { node, .. } | Report::Left { node, .. } | Report::Fenced { node, .. },
-        ) = (&mut self.leader_state, report)
-        {
-            leader_state.plans.in_flight_query.on_lost(node);
-        }
-        if let (Some(leader_state), Report::Joined { .. }) = (&mut self.leader_state, report) {
-            leader_state.plans.last_join = self.now;
+        if let Some(LeaderState { plans, .. }) = &mut self.leader_state {
+            match report {
+                Report::Lost { node, .. } | Report::Left { node, .. } | Report::Fenced { node, .. } => {
+                    plans.in_flight_query.on_lost(node);
+                }
+                Report::Joined { .. } => plans.last_join = self.now,
+                Report::Operation { node, service, record, .. } => {
+                    plans.in_flight_query.on_result(node, service, record);
+                }
+                _ => {}
+            }
         }
         // Services that were stopped until the next membership change may start now.
         let is_change = match report {
@@ -171,49 +213,55 @@ impl Controller {
         self.query_in_flight();
         self.drive_transition(transition::Event::Tick);
         self.collect_plan();
-        self.end_transition();
+        let now = self.now;
+        if self.leader_state.as_mut().is_some_and(|leader_state| leader_state.plans.end_transition(now)) {
+            self.withdraw_promotions();
+        }
         self.make_plan();
     }
 
     fn query_in_flight(&mut self) {
-        let Some(leader_state) = &mut self.leader_state else { return };
-        self.actions.extend(leader_state.plans.in_flight_query.ask(self.now).into_iter().map(Action::Inquire));
-    }
-
-    pub(in crate::controller) fn on_in_flight(&mut self, node: &str, in_flight: Vec<InFlight>) {
-        if let Some(leader_state) = &mut self.leader_state {
-            leader_state.plans.in_flight_query.on_answer(node, in_flight);
+        let Some(LeaderState { plans, .. }) = &mut self.leader_state else { return };
+        let now = self.now;
+        for node in plans.transition.iter().flat_map(|transition| transition.nodes_with_slow_calls(now)) {
+            plans.in_flight_query.watch(now, node);
         }
+        self.actions.extend(plans.in_flight_query.ask(now).into_iter().map(Action::Inquire));
     }
 
-    fn end_transition(&mut self) {
-        let Some(leader_state) = &mut self.leader_state else { return };
-        let Some(end) = leader_state.plans.transition.as_ref().and_then(Transition::end) else { return };
-        leader_state.plans.transition = None;
-        leader_state.plans.is_stale |= end == TransitionEnd::Again;
-        self.withdraw_promotions();
+    pub(in crate::controller) fn on_in_flight(&mut self, node: &str, mut in_flight: Vec<InFlight>) {
+        let Some(LeaderState { plans, .. }) = &mut self.leader_state else { return };
+        // The node may list a result that this leader has already applied.
+        in_flight.retain(|it| {
+            plans.in_flight_query.may_run(node, &it.key.service)
+                || plans.transition.as_ref().is_some_and(|transition| transition.runs(node, &it.key.service))
+        });
+        plans.in_flight_query.on_answer(node, in_flight);
     }
 
     fn make_plan(&mut self) {
         let (now, is_vetoed) = (self.now, self.membership.is_vetoed);
         let Some(leader_state) = &mut self.leader_state else { return };
-        if !matches!(leader_state.plans.planning, Planning::Idle) {
+        let plans = &mut leader_state.plans;
+        if !matches!(plans.planning, Planning::Idle) {
             return;
         }
-        leader_state.plans.is_stale |= leader_state.plans.is_vetoed && !is_vetoed;
-        leader_state.plans.is_stale |= leader_state.plans.self_stop_deadline.take_if(|end| *end <= now).is_some();
-        leader_state.plans.is_recheck = !leader_state.plans.is_stale;
-        leader_state.plans.is_stale |= now.since(leader_state.plans.rechecked_at) >= RECHECK_INTERVAL;
-        let is_busy = leader_state.plans.transition.is_some()
-            || !leader_state.plans.in_flight_query.is_over()
+        plans.is_stale |= plans.is_vetoed && !is_vetoed;
+        plans.is_stale |= plans.self_stop_deadline.take_if(|end| *end <= now).is_some();
+        plans.is_stale |= plans.has_awaited_operation_ended();
+        plans.is_recheck = !plans.is_stale;
+        // The periodic review is no reason to drop a transition.
+        plans.is_stale |= plans.transition.is_none() && now.since(plans.rechecked_at) >= RECHECK_INTERVAL;
+        let is_busy = plans.transition.is_some()
+            || plans.in_flight_query.silent_nodes().next().is_some()
             || !leader_state.nodes.proposals.is_empty();
-        let is_joining = now.since(leader_state.plans.last_join) < UNFENCING_TIMEOUT
-            && unfencing::is_in_progress(&self.state.status);
+        let is_joining =
+            now.since(plans.last_join) < UNFENCING_TIMEOUT && unfencing::is_in_progress(&self.state.status);
         let is_busy = is_busy || is_joining || leader_state.policy.blocks_planning(now, self.state.revision());
-        if is_busy || !leader_state.plans.is_stale || !self.membership.has_quorum || self.replacements.is_any_open() {
+        if is_busy || !plans.is_stale || !self.membership.has_quorum || self.replacements.is_any_open() {
             return;
         }
-        (leader_state.plans.is_stale, leader_state.plans.self_stop_deadline) = (false, None);
+        (plans.is_stale, plans.self_stop_deadline, plans.awaited) = (false, None, plans.in_flight());
         let last_contact = self
             .state
             .members
@@ -228,6 +276,7 @@ impl Controller {
             term: leader_state.term,
             transition_number: leader_state.plans.transition_count + 1,
             last_contacts: last_contact,
+            in_flight: leader_state.plans.awaited.clone(),
             nodes_to_probe: self.replacements.nodes_to_probe(now),
             now,
             date,
@@ -297,7 +346,7 @@ impl Controller {
         if leader_state.plans.is_vetoed {
             return;
         }
-        leader_state.plans.is_stale |= is_partial;
+        leader_state.plans.is_stale |= is_partial && transition.is_some();
         if !is_partial && self.run_policy(&status, &plan) {
             return self.on_change("the placement from policy-exec");
         }
