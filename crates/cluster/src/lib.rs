@@ -40,6 +40,7 @@ mod sample;
 mod scheduler;
 pub mod score;
 pub mod self_stop;
+mod start_retry;
 pub mod state;
 pub mod status;
 pub mod storage;

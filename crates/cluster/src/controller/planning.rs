@@ -14,6 +14,7 @@ use crate::execution::transition::ConcurrencyLimits;
 use crate::execution::{OperationKey, Transition, deferral};
 use crate::grants::LeaseTiming;
 use crate::plan::{Action, Plan, Task};
+use crate::start_retry::{FailedStart, RetryCheck};
 use crate::state::ClusterState;
 use crate::status::{Status, Timestamp};
 use crate::{domain, effective, schedule, self_stop};
@@ -39,6 +40,8 @@ pub struct PlanRequest {
     pub(super) nodes_to_probe: BTreeSet<String>,
     /// The operations that earlier transitions have left running, each with its node.
     pub(super) in_flight: Vec<(String, OperationKey)>,
+    /// The failed starts whose retry delay is over.
+    pub(super) due_retries: Vec<FailedStart>,
     pub(super) now: Instant,
     pub(super) date: Timestamp,
     pub(super) timing: LeaseTiming,
@@ -57,6 +60,8 @@ pub struct ComputedPlan {
     pub(super) self_stop_deadline: Option<Instant>,
     /// The change that removes the constraints of finished moves.
     pub(super) move_cleanup: Option<ConfigurationChange>,
+    /// The failures to clear, so that the next plan repeats their starts.
+    pub(super) retries: Vec<FailedStart>,
     /// `None` if the plan has no actions.
     pub(super) transition: Option<Transition>,
 }
@@ -86,6 +91,14 @@ impl PlanRequest {
             self.timing,
         );
         let mut plan = schedule(&configuration, &status, self.date);
+        let check = RetryCheck {
+            state: &self.state,
+            configuration: &configuration,
+            status: &status,
+            plan: &plan,
+            date: self.date,
+        };
+        let retries = check.select(&self.due_retries);
         let is_due_first = |action: &Action| action.task == Task::Probe && self.nodes_to_probe.contains(&action.node);
         let is_partial = plan.actions.iter().any(is_due_first);
         if is_partial {
@@ -104,7 +117,7 @@ impl PlanRequest {
             }
             Transition::new(self.term.id, self.transition_number, &plan, &planned, self.date, limits)
         });
-        ComputedPlan { request: self, status, plan, is_partial, self_stop_deadline, move_cleanup, transition }
+        ComputedPlan { request: self, status, plan, is_partial, self_stop_deadline, move_cleanup, retries, transition }
     }
 
     /// Whether no node has joined, left, restarted or been fenced between this request and `state`.

@@ -10,7 +10,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::AgentHost;
 use super::call_timer::CallTimer;
 use super::disk::{VolumeDisk, create_link, unlink};
 use super::front_end::FrontEnd;
@@ -38,8 +37,7 @@ impl Device {
     /// # Errors
     /// If `resource` is not a valid resource name.
     pub fn new(run_dir: &Path, resource: &str, volume: u16, limit: Duration) -> Result<Self, AgentResult> {
-        let host = AgentHost { run: run_dir.join("devices"), daemon: run_dir.into(), ..AgentHost::default() };
-        Ok(Self { disk: host.disk(&format!("{resource}/{volume}"), None)?, limit })
+        Ok(Self { disk: VolumeDisk::manual(run_dir, resource, volume)?, limit })
     }
 
     /// Sets the front end for a device that [`Self::attach`] creates. An existing device keeps its own.

@@ -71,7 +71,10 @@ impl AgentHost {
         };
         let done = match call.operation.as_str() {
             "start" => match check_link_path(&link) {
-                Ok(()) => disk.attach(Some(&link), call.timeout).await.and_then(|device| create_link(&link, &device)),
+                Ok(()) => disk
+                    .attach_exclusively(Some(&link), call.timeout)
+                    .await
+                    .and_then(|device| create_link(&link, &device)),
                 Err(why) => Err(why),
             },
             "stop" => disk.stop(call.timeout, timer).await.and_then(|()| unlink(&link)),
@@ -110,6 +113,32 @@ impl AgentHost {
 }
 
 impl VolumeDisk {
+    /// Attaches the volume for a start, unless a device of `attach-device` works. A failed start is retried, and an operator
+    /// may be repairing the file system through that device.
+    pub(super) async fn attach_exclusively(
+        &self,
+        link: Option<&Path>,
+        limit: Duration,
+    ) -> Result<PathBuf, AgentResult> {
+        let resource = &self.resource;
+        if self.device().is_none()
+            && let Ok(other) = Self::manual(&self.run_dir, resource, self.volume)?.monitor(limit / 4).await
+        {
+            let other = other.display();
+            let text = format!(
+                "{resource} is attached as {other}; run `shimai detach-device {resource}` when that is no longer used"
+            );
+            return Err(AgentResult::because(code::FAILED, text));
+        }
+        self.attach(link, limit).await
+    }
+
+    /// The `VolumeDisk` of the command `attach-device`.
+    pub(super) fn manual(run_dir: &Path, resource: &str, volume: u16) -> Result<Self, AgentResult> {
+        let host = AgentHost { run: run_dir.join("devices"), daemon: run_dir.into(), ..AgentHost::default() };
+        host.disk(&format!("{resource}/{volume}"), None)
+    }
+
     /// Removes the device for the agent `disk`. If that fails on a node that may keep the volume, the stop is refused.
     async fn stop(&self, limit: Duration, timer: &CallTimer) -> Result<(), AgentResult> {
         self.fail_unless_served(limit).await?;

@@ -65,7 +65,7 @@ impl AgentHost {
 /// Returns the volume's device for an operation. The path is empty if there is no device, and the operation needs none.
 async fn volume_device(call: &AgentCall, disk: &VolumeDisk, timer: &CallTimer) -> Result<PathBuf, AgentResult> {
     match call.operation.as_str() {
-        "start" => disk.attach(None, call.timeout).await,
+        "start" => disk.attach_exclusively(None, call.timeout).await,
         "monitor" => disk.monitor_within(timer).await,
         // Unmounting would wait for a device that has no daemon.
         "stop" => {

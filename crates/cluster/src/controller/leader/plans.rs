@@ -21,6 +21,8 @@ use crate::fencing::unfencing;
 use crate::history::Report;
 use crate::plan::{Plan, Task};
 use crate::report::overview::LeaderActivity;
+use crate::start_retry::{FailedStart, RetryTimers};
+use crate::state::Entry;
 use shimai_model::time::Instant;
 
 /// The maximum number of status lines shown for a transition.
@@ -55,6 +57,7 @@ pub(super) struct PlanState {
     rechecked_at: Instant,
     /// The latest time at which a node may have joined.
     last_join: Instant,
+    retry_timers: RetryTimers,
 }
 
 impl PlanState {
@@ -72,6 +75,7 @@ impl PlanState {
             self_stop_deadline: None,
             rechecked_at: now,
             last_join: now,
+            retry_timers: RetryTimers::default(),
         }
     }
 
@@ -189,6 +193,7 @@ impl Controller {
                 Report::Joined { .. } => plans.last_join = self.now,
                 Report::Operation { node, service, record, .. } => {
                     plans.in_flight_query.on_result(node, service, record);
+                    plans.retry_timers.on_result(service, record);
                 }
                 _ => {}
             }
@@ -250,6 +255,8 @@ impl Controller {
         plans.is_stale |= plans.self_stop_deadline.take_if(|end| *end <= now).is_some();
         plans.is_stale |= plans.has_awaited_operation_ended();
         plans.is_recheck = !plans.is_stale;
+        let due_retries = plans.retry_timers.due(now, &self.state);
+        plans.is_stale |= !due_retries.is_empty();
         // The periodic review is no reason to drop a transition.
         plans.is_stale |= plans.transition.is_none() && now.since(plans.rechecked_at) >= RECHECK_INTERVAL;
         let is_busy = plans.transition.is_some()
@@ -277,6 +284,7 @@ impl Controller {
             transition_number: leader_state.plans.transition_count + 1,
             last_contacts: last_contact,
             in_flight: leader_state.plans.awaited.clone(),
+            due_retries,
             nodes_to_probe: self.replacements.nodes_to_probe(now),
             now,
             date,
@@ -335,10 +343,32 @@ impl Controller {
         }
     }
 
-    fn use_plan(
-        &mut self,
-        ComputedPlan { request, status, plan, is_partial, self_stop_deadline, move_cleanup: settled, transition }: ComputedPlan,
-    ) {
+    /// Clears the `selected` failures, and restarts the timers of all that were `due`.
+    fn retry_starts(&mut self, due: &[FailedStart], selected: &[FailedStart]) {
+        let Some(LeaderState { plans, .. }) = &mut self.leader_state else { return };
+        due.iter().for_each(|failed| plans.retry_timers.back_off(failed));
+        for failed in selected {
+            let FailedStart { service, node } = failed;
+            self.log(
+                LogLevel::Info,
+                format!("clearing the failed start of {service} on {node}, so that it is tried again"),
+            );
+            self.actions.push(Action::Propose(Box::new(Entry::Report(failed.clearance()))));
+        }
+    }
+
+    fn use_plan(&mut self, computed: ComputedPlan) {
+        self.retry_starts(&computed.request.due_retries, &computed.retries);
+        let ComputedPlan {
+            request,
+            status,
+            plan,
+            is_partial,
+            self_stop_deadline,
+            move_cleanup: settled,
+            transition,
+            ..
+        } = computed;
         let Some(leader_state) = &mut self.leader_state else { return };
         (leader_state.plans.rechecked_at, leader_state.plans.self_stop_deadline) = (self.now, self_stop_deadline);
         leader_state.plans.is_vetoed =

@@ -1,0 +1,112 @@
+//! Tests of the delays, and of which failed starts are retried.
+
+use super::*;
+use crate::grants::{GrantEntry, Grantee, HolderClaim};
+use crate::state::{Entry, Incarnation, LeaderId};
+
+const INCARNATION: Incarnation = Incarnation { counter: 1, random: 1 };
+
+/// A cluster in which `data` is in sync on a and b, and promoted on a.
+fn cluster(more: &str) -> ClusterState {
+    let mut state = effective::tests::state(&format!(
+        "property set stonith-enabled=false\nresource create data volume promotable\nresource create web Dummy\n\
+         resource create files mount volume=data directory=/srv\n{more}"
+    ));
+    let grantee = |node: &str| Grantee { node: node.into(), incarnation: INCARNATION };
+    let (found, generations) = (BTreeMap::from([(0, 2)]), BTreeMap::from([(0, 4)]));
+    let lost = Default::default();
+    let force = GrantEntry::Force { grantee: grantee("a"), lost, version: 0, found, generations, judged: None };
+    let claim = HolderClaim { epoch: 1, incarnation: INCARNATION, version: 1 };
+    let starts = ["a", "b"].map(|node| Entry::Start { node: node.into(), incarnation: INCARNATION });
+    let grants = [force, GrantEntry::Count { claim, replica: grantee("b") }];
+    for entry in starts.into_iter().chain(grants.map(|entry| Entry::Grant { resource: "data".into(), entry })) {
+        state.apply(LeaderId::default(), &entry).unwrap();
+    }
+    run(&mut state, ["promote", "data", "a"], code::OK);
+    run(&mut state, ["start", "data", "b"], code::OK);
+    state
+}
+
+fn run(state: &mut ClusterState, [operation, service, node]: [&str; 3], exit: u8) {
+    let record = OperationRecord {
+        call: 1,
+        operation: operation.into(),
+        interval: Duration::ZERO,
+        is_answered: true,
+        code: exit,
+        expected: code::OK,
+        at: None,
+        told: None,
+        peer: None,
+    };
+    let (node, service, reason, took) = (node.into(), service.into(), String::new(), Duration::ZERO);
+    let report =
+        Report::Operation { node, service, incarnation: INCARNATION, joins: None, ticket: None, record, reason, took };
+    history::apply(&mut state.status, None, &report);
+}
+
+fn fail(mut state: ClusterState, service: &str, node: &str) -> ClusterState {
+    run(&mut state, ["start", service, node], code::FAILED);
+    run(&mut state, ["stop", service, node], code::OK);
+    state
+}
+
+fn at(seconds: u64) -> Instant {
+    Instant::default() + Duration::from_secs(seconds)
+}
+
+/// The nodes on which a failure is cleared.
+fn retried(state: &ClusterState) -> Vec<String> {
+    let mut timers = RetryTimers::default();
+    assert!(timers.due(at(0), state).is_empty());
+    let (configuration, status, date) =
+        (&effective::configuration(state), &effective::status(state, true), Timestamp(0));
+    let check = RetryCheck { state, configuration, status, plan: &schedule(configuration, status, date), date };
+    check.select(&timers.due(at(5), state)).into_iter().map(|failed| failed.node).collect()
+}
+
+#[test]
+fn delay_doubles_up_to_its_limit() {
+    let (state, mut timers, mut attempts) = (fail(cluster(""), "data", "b"), RetryTimers::default(), Vec::new());
+    for second in 0..400 {
+        while let Some(failed) = timers.due(at(second), &state).pop() {
+            timers.back_off(&failed);
+            attempts.push(second);
+        }
+    }
+    assert_eq!(attempts, [5, 15, 35, 75, 155, 275, 395]);
+}
+
+#[test]
+fn only_storage_without_an_explicit_policy_is_retried() {
+    assert_eq!(retried(&fail(cluster(""), "data", "b")), ["b"]);
+    assert!(retried(&fail(cluster(""), "web", "b")).is_empty());
+    for option in [
+        "resource meta data failure-timeout=0",
+        "resource meta data-clone migration-threshold=1",
+        "resource defaults failure-timeout=1h",
+        "resource op defaults on-fail=stop",
+        "property set maintenance-mode=true",
+    ] {
+        assert!(retried(&fail(cluster(option), "data", "b")).is_empty(), "{option}");
+    }
+}
+
+#[test]
+fn failure_stays_until_the_recovery_has_stopped_the_service() {
+    let mut state = cluster("");
+    for operation in ["start", "stop"] {
+        run(&mut state, [operation, "data", "b"], code::FAILED);
+        assert!(retried(&state).is_empty(), "{operation}");
+    }
+}
+
+#[test]
+fn retry_of_a_mount_never_moves_the_volume() {
+    assert_eq!(retried(&fail(fail(cluster(""), "files", "a"), "files", "b")), ["a"]);
+    for (more, count) in [("", 1), ("constraint location add likes-b data-clone b 500 role=Promoted", 0)] {
+        let mut state = fail(cluster(more), "files", "b");
+        run(&mut state, ["start", "files", "a"], code::OK);
+        assert_eq!(retried(&state).len(), count, "{more}");
+    }
+}
