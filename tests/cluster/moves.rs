@@ -28,12 +28,17 @@ const RELAY: &str = "exec 3<>/dev/tcp/$0/10809 || exit; cat <&3 & exec >&-; cat 
 
 /// Returns a connector that opens the volume through the virtual IP, from the switch's namespace.
 fn virtual_ip_connector(hub: &str) -> Connector {
-    let hub = hub.to_owned();
+    tcp_connector(hub, ADDRESS)
+}
+
+/// Returns a connector that opens the volume at `address`, from a network namespace.
+pub(crate) fn tcp_connector(namespace: &str, address: &'static str) -> Connector {
+    let namespace = namespace.to_owned();
     Box::new(move || {
         let (ours, theirs) = UnixStream::pair().map_err(|error| error.to_string())?;
         let output = theirs.try_clone().map_err(|error| error.to_string())?;
-        let mut relay = inside(&hub, "bash");
-        relay.args(["-c", RELAY, ADDRESS]).stderr(Stdio::null());
+        let mut relay = inside(&namespace, "bash");
+        relay.args(["-c", RELAY, address]).stderr(Stdio::null());
         relay.stdin(std::os::fd::OwnedFd::from(theirs)).stdout(std::os::fd::OwnedFd::from(output));
         let mut child = relay.spawn().map_err(|error| error.to_string())?;
         // Close our copies of the relay's socket end, so that the connection closes when the relay exits.

@@ -15,7 +15,7 @@ const GUIDE: &str = include_str!("../../docs/guide/volumes.md");
 /// Three or more machines that form a cluster.
 pub(crate) struct Machines {
     machines: Vec<Machine>,
-    network: Network,
+    pub(crate) network: Network,
     dir: TempDir,
 }
 

@@ -108,6 +108,10 @@ const CLUSTER_MUTANTS: &[MutantCase<Cluster>] = &[
     (Mutant::TrustFenceWithoutStatus, 200, fenced),
     (Mutant::ReplyAfterInSyncCopyRefused, 2000, |seed| with_faults(seed, "Pair(Detach):400,Pair(DiskDeath):2000")),
     (Mutant::NoRetransmitAfterReconnect, 500, Cluster::flapping),
+    (Mutant::OutageEndsSessions, 100, Cluster::outages),
+    (Mutant::OutageWaitNeverEnds, 100, Cluster::outages),
+    (Mutant::OutageKeepsRemoteClients, 100, Cluster::outages),
+    (Mutant::OutageLosesLateNode, 100, Cluster::outages),
     (Mutant::RetransmitOverwrittenData, 1000, |seed| Cluster::flapping(2 * seed + 1)),
     (Mutant::ContinueTenureAfterOtherHolder, 500, |seed| {
         Cluster::replacing(seed).with_faults("Replace:100000,Kill:2500,Move:1000")

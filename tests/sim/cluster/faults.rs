@@ -43,6 +43,8 @@ pub(crate) enum Fault {
     RollBack,
     /// An operator runs `replace-daemon`.
     Replace,
+    /// Cuts every link of both networks.
+    Outage,
 }
 
 const DEFAULT_FAULTS: [Fault; 20] = [
@@ -69,7 +71,8 @@ const DEFAULT_FAULTS: [Fault; 20] = [
 ];
 
 /// The faults that occur only in profiles that select them.
-const OPTIONAL_FAULTS: [Fault; 6] = [
+const OPTIONAL_FAULTS: [Fault; 7] = [
+    Fault::Outage,
     Fault::Replace,
     Fault::Force,
     Fault::Invalidate,
@@ -181,7 +184,7 @@ impl Profile {
         profile.faults.push((Fault::Move, 3 * SECOND));
         for fault in OPTIONAL_FAULTS
             .into_iter()
-            .filter(|fault| ![Fault::Force, Fault::Invalidate, Fault::Replace].contains(fault))
+            .filter(|fault| ![Fault::Force, Fault::Invalidate, Fault::Replace, Fault::Outage].contains(fault))
         {
             profile.faults.extend(rng.chance(300).then(|| (fault, rng.spread(SECOND, 12 * SECOND))));
         }
@@ -203,6 +206,13 @@ impl Profile {
     /// A disk hangs or is slow, and stays so during the other faults.
     pub(crate) fn faulty_disks(seed: u64) -> Self {
         Self { has_faulty_disks: true, timeout: SECOND, ..Self::generate(seed) }
+    }
+
+    /// The whole network fails for more or less time than sessions wait, among the seed's other faults.
+    pub(crate) fn outages(seed: u64) -> Self {
+        let mut profile = Self::generate(seed);
+        profile.faults.push((Fault::Outage, 6 * SECOND));
+        Self { duration: (5 + seed % 10) * SECOND, ..profile }
     }
 
     /// Copies are invalidated while disks fail.
@@ -303,6 +313,7 @@ pub(crate) fn inject(sim: &mut ClusterSimulation, fault: Fault) {
                 cut_data(sim, 1 - any, end);
             }
         }
+        Fault::Outage => cut_network(sim, |_, _| Some(end)),
         Fault::Pause | Fault::Suspend => {
             sim.pause(any, fault == Fault::Suspend);
             sim.schedule(end, ScheduledEvent::Repair(Repair::Resume(any)));
@@ -349,6 +360,19 @@ pub(crate) fn inject(sim: &mut ClusterSimulation, fault: Fault) {
                     sim.mark_untrusted(any);
                 }
                 sim.schedule(end, ScheduledEvent::Repair(Repair::Start(any)));
+            }
+        }
+    }
+}
+
+/// Cuts the links of both networks for which `end`, given the two hosts, returns the time of the repair.
+pub(super) fn cut_network(sim: &mut ClusterSimulation, end: impl Fn(HostId, HostId) -> Option<u64>) {
+    for from in 0..sim.hosts.len() {
+        for to in (0..sim.hosts.len()).filter(|to| *to != from) {
+            let Some(end) = end(from, to) else { continue };
+            cut_control(sim, from, to, end);
+            if from < DATA && to < DATA {
+                cut_data(sim, from, end);
             }
         }
     }

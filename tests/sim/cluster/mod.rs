@@ -12,6 +12,7 @@
 //! replica, address, fencing  what a daemon manages
 //! power                      the fencing state machine and its device
 //! replacement                planned replacements of a daemon
+//! outage                     outages without other faults
 //! raft                       the model log
 //! clients                    applications
 //! ```
@@ -31,6 +32,7 @@ mod history;
 mod fencing;
 mod invariants;
 mod operator;
+mod outage;
 pub(crate) mod power;
 mod process;
 pub(crate) mod raft;

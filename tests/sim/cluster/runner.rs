@@ -30,6 +30,7 @@ pub(super) fn run_fault_phase(sim: &mut ClusterSimulation) {
     if sim.profile.has_faulty_disks {
         super::faulty_disks::run_scenario(sim);
     }
+    super::outage::run(sim);
     faults::begin(sim);
     sim.run(sim.profile.horizon);
     faults::repair_all(sim);
@@ -151,6 +152,11 @@ fn invariants_hold_when_copies_are_invalidated_while_disks_fail() {
 #[test]
 fn invariants_hold_when_daemons_are_replaced() {
     run_seeds("are_replaced", Profile::replacing, crate::device::TAKEOVERS);
+}
+
+#[test]
+fn invariants_hold_through_network_outages() {
+    run_seeds("network_outages", Profile::outages, super::outage::SURVIVED);
 }
 
 #[test]
