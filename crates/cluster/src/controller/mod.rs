@@ -46,6 +46,7 @@ mod orders;
 mod outage;
 mod planning;
 mod policy;
+mod poll_scope;
 mod quorum_loss;
 mod replacement;
 mod resource_state;
@@ -119,6 +120,7 @@ pub struct Controller {
     replicas: BTreeMap<String, volumes::ReplicaStatus>,
     resource_states: BTreeMap<String, resource_state::ResourceState>,
     grant_views: resource_state::GrantViews,
+    poll_scope: poll_scope::PollScope,
     orders: orders::PendingOrders,
     leader_state: Option<LeaderState>,
     plans_in_background: bool,
@@ -157,6 +159,7 @@ impl Controller {
             replicas: BTreeMap::new(),
             resource_states: BTreeMap::new(),
             grant_views: resource_state::GrantViews::default(),
+            poll_scope: poll_scope::PollScope::default(),
             orders: orders::PendingOrders::default(),
             leader_state: None,
             plans_in_background: false,
@@ -282,7 +285,12 @@ impl Controller {
             self.drive_holder(HolderEvent::Reachable);
         }
         loop {
-            self.drive_holder(HolderEvent::Tick);
+            let deadlines = [self.holder.next_deadline(), self.next_resource_deadline()];
+            let is_forced =
+                is_back || !self.membership.has_quorum || deadlines.iter().flatten().any(|at| *at <= self.now);
+            if self.poll_scope.begin(self.now, &self.state, self.resource_states.len(), is_forced) {
+                self.drive_holder(HolderEvent::Tick);
+            }
             self.settle_outage();
             self.drive_executor(node::Event::Tick);
             self.settle_orders();

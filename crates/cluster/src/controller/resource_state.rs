@@ -84,6 +84,7 @@ impl Controller {
     /// Runs an operation of the built-in `volume` agent.
     pub(super) fn run_volume_agent(&mut self, number: i64, call: AgentCall) {
         let resource = resource_of(&call.service, &call.parameters);
+        self.poll_scope.touch(self.now, &resource);
         let waiting_call = WaitingCall { number, started_at: self.now, timeout: call.timeout };
         let resource_state = self.resource_states.entry(resource.clone()).or_default();
         let reply = match call.operation.as_str() {
@@ -387,6 +388,11 @@ impl Controller {
     }
 
     pub(super) fn on_replica_event(&mut self, event: ReplicaEvent) {
+        let (ReplicaEvent::Lost { resource, .. }
+        | ReplicaEvent::Back { resource, .. }
+        | ReplicaEvent::Overtaken { resource, .. }
+        | ReplicaEvent::Facts { resource, .. }) = &event;
+        self.poll_scope.touch(self.now, resource);
         match event {
             ReplicaEvent::Lost { resource, node } => {
                 let resource_state = self.resource_states.entry(resource.clone()).or_default();
@@ -490,8 +496,7 @@ impl Controller {
         // applied.
         let own = self.state.members.get(&self.node).and_then(|member| member.incarnation);
         let is_certain = own == Some(self.incarnation);
-        for resource in
-            self.resources_where(|resource_state| resource_state.is_up && resource_state.unprotected_service.is_none())
+        for resource in self.poll_scope.select(&self.resource_states, |it| it.is_up && it.unprotected_service.is_none())
         {
             if self.is_multi_copy(&resource) {
                 continue;
@@ -539,7 +544,7 @@ impl Controller {
 
     /// Runs the pending work of each resource: agent calls, retries, and disk and peer checks.
     pub(super) fn settle_resources(&mut self) {
-        for resource in self.resources_where(|_| true) {
+        for resource in self.poll_scope.select(&self.resource_states, |_| true) {
             self.settle_multi_copy(&resource);
             self.complete_role_calls(&resource);
             self.report_disk_state(&resource);

@@ -76,6 +76,7 @@ impl Controller {
 
     /// Stores the report of a multi-copy replica. It takes effect at the next [`Event::Look`](crate::controller::Event::Look).
     pub fn on_copy_report(&mut self, resource: &str, report: CopyReport) {
+        self.poll_scope.touch(self.now, resource);
         if let Some(resource_state) = self.resource_states.get_mut(resource).filter(|it| it.multi_copy.is_started) {
             resource_state.multi_copy.report = Some(report);
         }
