@@ -11,6 +11,7 @@ mod journal;
 mod log;
 mod record;
 mod snapshot;
+mod spare_state;
 mod state_machine;
 #[cfg(test)]
 mod tests;

@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::journal::LogEntry;
 use super::snapshot::{SnapshotFile, SnapshotImage};
+use super::spare_state::SpareState;
 use super::{StoreError, Types, from_json, lock_ignoring_poison};
 use shimai_cluster::state::{ClusterState, Entry, LeaderId, Refusal};
 use shimai_io::priority_thread::run_at_normal_priority;
@@ -69,6 +70,7 @@ pub(crate) struct StateMachine {
     state: watch::Sender<Arc<ClusterState>>,
     /// The index of the last applied entry, published after the state.
     index: watch::Sender<Option<u64>>,
+    spare: Arc<Mutex<Option<SpareState>>>,
     subscribers: Subscribers,
     file: Arc<SnapshotFile>,
 }
@@ -82,6 +84,7 @@ impl StateMachine {
             position: Arc::default(),
             state: watch::Sender::default(),
             index: watch::Sender::default(),
+            spare: Arc::default(),
             subscribers: Subscribers::default(),
             file: Arc::clone(&file),
         };
@@ -147,6 +150,7 @@ impl StateMachine {
 
     fn publish_snapshot(&self, meta: &SnapshotMeta<u64, EmptyNode>, state: ClusterState) {
         let position = AppliedPosition { last: meta.last_log_id, membership: meta.last_membership.clone() };
+        *lock_ignoring_poison(&self.spare) = None;
         self.publish(position, Arc::new(state));
     }
 }
@@ -213,8 +217,10 @@ impl RaftStateMachine<Types> for StateMachine {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (mut position, mut state) = (self.position(), Arc::clone(&self.state.borrow()));
-        let (mut replies, mut applied) = (Vec::new(), Vec::new());
+        let (mut position, published) = (self.position(), Arc::clone(&self.state.borrow()));
+        let mut spare = lock_ignoring_poison(&self.spare);
+        let mut state = spare.take().and_then(|it| it.catch_up(&published)).unwrap_or_else(|| Arc::clone(&published));
+        let (mut replies, mut applied, mut batch) = (Vec::new(), Vec::new(), Vec::new());
         for entry in entries {
             position.last = Some(entry.log_id);
             replies.push(match entry.payload {
@@ -227,6 +233,7 @@ impl RaftStateMachine<Types> for StateMachine {
                         let error = io::Error::other(error.to_string());
                         StorageError::from_io_error(ErrorSubject::Apply(entry.log_id), ErrorVerb::Read, error)
                     })?;
+                    batch.extend((!matches!(change, Entry::Configure { .. })).then(|| (by, change.clone())));
                     applied.push(AppliedEntry { entry: change, is_news: reply.is_ok() });
                     reply
                 }
@@ -236,6 +243,8 @@ impl RaftStateMachine<Types> for StateMachine {
                 }
             });
         }
+        // Applying a configuration twice would cost more than a copy of the state.
+        *spare = (batch.len() == applied.len()).then(|| SpareState::new(published, batch));
         self.publish(position, state);
         self.subscribers.notify(applied);
         Ok(replies)
