@@ -22,7 +22,7 @@ use crate::steps::output;
 
 const CREATE_SECONDS_MAX: f64 = 3.0;
 const PAUSE_MS_MAX: f64 = 200.0;
-const CREATE_RATIO_MAX: f64 = 2.0;
+const CREATE_RATIO_MAX: f64 = 1.5;
 const FAILOVER_SECONDS_MAX: f64 = 5.0;
 
 /// The member that runs the commands. It has no copy.
@@ -56,7 +56,7 @@ impl Drop for Xfs {
 }
 
 pub(crate) fn volumes() -> Result<()> {
-    let count = setting("SHIMAI_BENCH_VOLUMES", 100)?.max(2);
+    let count = setting("SHIMAI_BENCH_VOLUMES", 250)?.max(2);
     let rounds = setting("SHIMAI_BENCH_ROUNDS", super::ROUNDS)?.max(1);
     heading(&["measurement", "result", "goal"]);
     measure_pools(rounds)?;
@@ -155,15 +155,13 @@ fn measure_many_volumes(count: usize) -> Result<()> {
     let (first, last) = (times[0], times[count - 1]);
     print_row(&format!("first `volume create` of {count}"), first, " s", None);
     print_row(&format!("last `volume create` of {count}"), last, " s", None);
-    print_row("the last, divided by the first", last / first, "", Some(CREATE_RATIO_MAX));
-    // A single time varies by a third or more, so this row shows whether the one above is typical.
-    let sample = count.div_ceil(10);
+    let sample = (count / 2).min(10);
     let [early, late] = [&times[..sample], &times[count - sample..]].map(|times| median(times.iter().copied()));
     print_row(
         &format!("the median of the last {sample}, divided by that of the first {sample}"),
         late / early,
         "",
-        None,
+        Some(CREATE_RATIO_MAX),
     );
 
     // The worst case: the member that fails serves every volume.
