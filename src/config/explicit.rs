@@ -5,7 +5,12 @@ use super::Config;
 impl Config {
     /// True if any scope of `resource`, on any host, sets one of these `net` or `disk` options.
     pub(crate) fn sets_any(&self, resource: &str, names: &[&str]) -> bool {
-        let Some(resource) = self.lookup(resource) else { return false };
+        self.explicit_value(resource, names).is_some()
+    }
+
+    /// The value that the innermost such scope gives to one of these options.
+    pub(crate) fn explicit_value(&self, resource: &str, names: &[&str]) -> Option<&str> {
+        let resource = self.lookup(resource)?;
         let inherited = resource.template.as_ref().map(|(_, template)| &**template).or(self.document.common.as_ref());
         let mut scopes = Vec::new();
         for sections in inherited.into_iter().chain([&resource.sections]) {
@@ -18,6 +23,7 @@ impl Config {
             scopes.extend([&connection.net, &connection.disk]);
             scopes.extend(connection.volumes.iter().map(|(_, options)| options));
         }
-        scopes.iter().flat_map(|options| &options.0).any(|line| names.contains(&line.spec.name))
+        let line = scopes.into_iter().flat_map(|options| &options.0).rfind(|line| names.contains(&line.spec.name))?;
+        Some(line.value.as_str())
     }
 }

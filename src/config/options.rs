@@ -357,6 +357,8 @@ table! {
             "In protocol C with a shimai peer, how soon after the last write its disk is flushed if no client requests a flush; 0 behaves like DRBD.";
         "resync-compression" Kind::Choice(&["none", "lz4"]), Some("none"), Ours, true, []
             "Compress resync data if both nodes enable it; applies from the next connection.";
+        "resync-controller" Kind::Choice(&["drbd", "auto"]), Some("drbd"), Ours, true, []
+            "With auto, a resync from a shimai peer paces itself, and compares by digest after a crash.";
         "connect-int" number(Unit::Second, 1, 120), Some("10"), Both, true, [] "Interval between connection attempts.";
         "ping-int" number(Unit::Second, 1, 120), Some("10"), Both, true, []
             "Idle time after which the link is checked with a ping.";

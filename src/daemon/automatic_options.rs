@@ -7,8 +7,8 @@ use super::volumes;
 use crate::config::Config;
 use crate::replica::AutomaticOptions;
 
-const RESYNC_OPTIONS: [&str; 6] =
-    ["resync-rate", "c-plan-ahead", "c-delay-target", "c-fill-target", "c-max-rate", "c-min-rate"];
+/// The options that select DRBD's resync rate controller.
+const RESYNC_OPTIONS: [&str; 5] = ["resync-rate", "c-plan-ahead", "c-delay-target", "c-fill-target", "c-min-rate"];
 
 /// Gives a running resource the automatic options that follow from `config`, which includes the operator's overrides.
 pub(super) fn apply(node: &Node, config: &Config, running: &RunningResource) -> Result<(), RequestError> {
@@ -23,11 +23,15 @@ pub(super) fn apply(node: &Node, config: &Config, running: &RunningResource) -> 
 
 fn choose(config: &Config, name: &str, is_managed: bool, is_in_catalog: bool) -> AutomaticOptions {
     let is_unset = |options: &[&str]| !config.sets_any(name, options);
+    let tunes_resync = is_in_catalog || config.explicit_value(name, &["resync-controller"]) == Some("auto");
     AutomaticOptions {
         disk_timeout: is_managed && is_unset(&["disk-timeout"]),
         request_timeout: is_managed && is_unset(&["timeout", "ko-count"]),
         ping: is_managed && is_unset(&["ping-int", "ping-timeout"]),
-        resync_rate: is_in_catalog && is_unset(&RESYNC_OPTIONS),
+        resync_rate: tunes_resync && is_unset(&RESYNC_OPTIONS),
+        resync_max_rate: tunes_resync && is_unset(&["c-max-rate"]),
+        resync_digests: tunes_resync,
+        size: is_in_catalog,
         al_extents: is_in_catalog && is_unset(&["al-extents"]),
     }
 }
@@ -49,6 +53,18 @@ mod tests {
     fn an_unmanaged_resource_has_no_automatic_option() {
         assert_eq!(choose(&config("", ""), "r0", false, false), AutomaticOptions::default());
         assert_eq!(choose(&config("", ""), "r0", true, true), AutomaticOptions::ALL);
+    }
+
+    #[test]
+    fn a_resource_can_opt_in_to_the_automatic_resync_controller() {
+        let chosen = |own: &str| {
+            let chosen = choose(&config("net { resync-controller auto; }", own), "r0", false, false);
+            (chosen.resync_rate, chosen.resync_max_rate)
+        };
+        assert_eq!(chosen(""), (true, true));
+        assert_eq!(chosen("disk { c-max-rate 100M; }"), (true, false));
+        assert_eq!(chosen("disk { c-min-rate 250; }"), (false, true));
+        assert_eq!(chosen("net { resync-controller drbd; }"), (false, false));
     }
 
     #[test]

@@ -33,6 +33,7 @@ pub mod offline;
 mod outbox;
 mod peer;
 mod resource;
+mod resync_budget;
 mod resync_order;
 mod send_delay;
 pub(crate) mod shared_port;

@@ -121,6 +121,7 @@ pub(super) struct ResourceLoop {
     blocks_resync: Vec<bool>,
     /// For each volume, whether another volume blocks its resync.
     is_resync_blocked: Vec<bool>,
+    resync_budget: super::resync_budget::BudgetShare,
     /// Whether a poll of the mailbox is in the ring.
     is_polling: bool,
     alarm: DeadlineTimers,
@@ -194,6 +195,7 @@ impl ResourceLoop {
             reported_facts: None,
             blocks_resync: vec![false; volumes],
             is_resync_blocked: vec![false; volumes],
+            resync_budget: spec.resync_order.join_budget(&spec.settings.name),
             is_polling: false,
             alarm: DeadlineTimers::default(),
             disks: LocalDisks::new(volumes, pool.clone()),
@@ -240,6 +242,7 @@ impl ResourceLoop {
             let deadline = self.resource.next_deadline();
             let timeout = if self.events.is_empty() { self.wait_timeout(deadline) } else { Some(Duration::ZERO) };
             self.wait(timeout, &mut completions)?;
+            self.resync_budget.update(self.now, &mut self.resource);
             if deadline.is_some_and(|deadline| deadline <= self.now) {
                 self.events.push_back(Event::Timer);
             }
@@ -456,6 +459,11 @@ impl ResourceLoop {
 
     fn perform(&mut self, action: Action) {
         match action {
+            Action::Disk { volume, ticket, operation: DiskOperation::Read { offset, bytes, .. } }
+                if self.resource.is_hole_query(ticket) =>
+            {
+                self.disks.query_hole((volume, ticket), (offset, bytes), &mut self.ring, &mut self.events);
+            }
             Action::Disk { volume, ticket, operation } => {
                 if matches!(operation, DiskOperation::Write { area: Area::Metadata, .. }) {
                     self.update_store_use(volume);

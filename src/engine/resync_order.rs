@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::handle::{Control, ResourceMailbox};
+use super::resync_budget::{BudgetShare, ResyncBudget};
 use crate::model::ids::VolumeNumber;
 use crate::replica::settings::{ResyncAfter, VolumeSettings};
 
@@ -24,9 +25,9 @@ struct Entry {
     mailbox: ResourceMailbox,
 }
 
-/// The `resync-after` state shared by all resources of a daemon. Clones refer to the same state.
+/// The `resync-after` state and the resync budget of all resources of a daemon. Clones refer to the same state.
 #[derive(Clone, Default)]
-pub struct ResyncOrder(Arc<Mutex<BTreeMap<VolumeKey, Entry>>>);
+pub struct ResyncOrder(Arc<Mutex<BTreeMap<VolumeKey, Entry>>>, ResyncBudget);
 
 impl std::fmt::Debug for ResyncOrder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -35,6 +36,11 @@ impl std::fmt::Debug for ResyncOrder {
 }
 
 impl ResyncOrder {
+    /// Adds a resource to the budget, until the result is dropped.
+    pub(super) fn join_budget(&self, resource: &str) -> BudgetShare {
+        self.1.join(resource)
+    }
+
     /// Registers a resource's volumes when it starts or its settings change.
     pub(super) fn register(&self, resource: &str, volumes: &[VolumeSettings], mailbox: &ResourceMailbox) {
         let mut entries = self.lock();

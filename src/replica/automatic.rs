@@ -14,16 +14,30 @@ pub struct AutomaticOptions {
     pub request_timeout: bool,
     /// `ping-int` and `ping-timeout`.
     pub ping: bool,
-    /// `resync-rate` and the `c-*` options.
+    /// `resync-rate` and the `c-*` options except `c-max-rate`: a resync paces itself.
     pub resync_rate: bool,
+    /// `c-max-rate`: a resync that paces itself has no upper limit.
+    pub resync_max_rate: bool,
+    /// `csums-alg`: the resync after a crash compares by digest.
+    pub resync_digests: bool,
+    /// `size`: the catalog sets it. A pair then grows only by a resize command, which zeroes the added space.
+    pub size: bool,
     /// `al-extents`.
     pub al_extents: bool,
 }
 
 impl AutomaticOptions {
     /// The value for a created volume without options.
-    pub const ALL: Self =
-        Self { disk_timeout: true, request_timeout: true, ping: true, resync_rate: true, al_extents: true };
+    pub const ALL: Self = Self {
+        disk_timeout: true,
+        request_timeout: true,
+        ping: true,
+        resync_rate: true,
+        resync_max_rate: true,
+        resync_digests: true,
+        size: true,
+        al_extents: true,
+    };
 }
 
 impl Resource {

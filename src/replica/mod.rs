@@ -82,6 +82,7 @@ pub use lease::reply_gate::Grant;
 pub use multi_copy::MultiCopyOptions;
 pub use request::block_status;
 pub use resume::{ResumeRecord, ResumeRefusal};
+pub(crate) use resync::sharing::ResyncClaim;
 pub use split_brain::{divergence, snapshot};
 pub use state::known_generations::KnownGenerations;
 pub use verify::differences::{DifferenceRequest, DifferenceSample, Differences};

@@ -11,6 +11,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::command::CommandNumber;
 use super::copy_message::CopyMessage;
 use super::framing::{Header, header_bytes};
+use super::resync_message::ResyncMessage;
 use crate::model::ids::VolumeNumber;
 
 /// The command number of the packet that carries shimai's protocol extensions.
@@ -22,6 +23,7 @@ pub(crate) const EXTENSION_VERSION_MIN: u32 = 100;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Extension {
     Record(RecordMessage),
+    Resync(ResyncMessage),
     /// A step of the repair with this id.
     Repair(u64, RepairStep),
     /// The sender serves the resource this far above its first NBD port.
@@ -86,6 +88,11 @@ impl Extension {
                 }
                 None
             }
+            Self::Resync(message) => {
+                out.put_u8(8);
+                message.encode(out);
+                None
+            }
             Self::Repair(id, step) => {
                 out.put_u8(1);
                 out.put_u64(*id);
@@ -126,6 +133,7 @@ impl Extension {
             }
             1 => Self::Repair(body.try_get_u64().ok()?, RepairStep::decode(&mut body)?),
             2 => Self::NbdPortOffset(body.try_get_u32().ok()?),
+            8 => Self::Resync(ResyncMessage::decode(&mut body)?),
             16 => Self::Copy(CopyMessage::decode(&mut body)?),
             _ => return None,
         };

@@ -64,6 +64,10 @@ impl Features {
     pub const REPAIR: Self = Self(1 << 26);
     /// shimai only: a write may carry [`DataFlags::UNORDERED`](super::packet::DataFlags::UNORDERED).
     pub const UNORDERED_WRITES: Self = Self(1 << 25);
+    /// shimai only: a resync target may poll the source's load, ask for holes and compare by digest.
+    pub(crate) const PACED_RESYNC: Self = Self(1 << 24);
+    /// shimai only, offered by a volume of the catalog: both nodes zero added space, and a handshake adds none.
+    pub(crate) const ZEROED_GROWTH: Self = Self(1 << 19);
     /// shimai only, offered by a multi-copy resource: sessions replace DRBD's exchange of sizes, generations and states.
     pub const MULTI_COPY: Self = Self(1 << 22);
     /// shimai only, offered by a multi-copy resource: `LogExtents` may be sent.

@@ -26,6 +26,7 @@ mod hash;
 mod introduction;
 pub mod packet;
 mod reader;
+pub(crate) mod resync_message;
 mod volume_facts;
 
 pub use error::WireError;

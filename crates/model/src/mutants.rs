@@ -108,6 +108,8 @@ pub enum Mutant {
     ResumeBeforePromotion = 74,
     /// A promotion continues after a restart although the local disk lacks acknowledged writes.
     ResumeWithoutEveryWrite = 75,
+    /// The peer of a growing pair neither zeroes nor marks the added space.
+    PeerGrowsWithoutZeroing = 83,
     /// Replies are sent without a change of the record.
     ReplyWithoutRecordUpdate = 101,
     /// Replies are sent before the record changes.
@@ -244,6 +246,12 @@ pub enum Mutant {
     CopyMessageInPair = 228,
     /// A copy that grows to the size of a forced disk does not mark the added space.
     RegainedSpaceNotMarked = 229,
+    /// A resync target confirms a range with an equal digest without flushing it.
+    EqualRangeNotFlushed = 250,
+    /// The digest of a resync range covers only its first sector.
+    DigestOfFirstSector = 251,
+    /// A resync source looks for a hole without locking the range against writes.
+    HoleQueryWithoutRangeLock = 252,
     /// An automatic activity log retires no idle extents.
     IdleExtentsStayLogged = 255,
     /// An automatic activity log does not log ahead of a sequential writer.

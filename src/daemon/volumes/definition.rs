@@ -21,11 +21,12 @@ pub(super) const MEMBER_TLS_LINE: &str = "    # The link uses the certificates o
 const SECTIONS: [Section; 4] = [Section::Options, Section::Net, Section::Disk, Section::Handlers];
 
 /// The options that a volume cannot have, each with the reason.
-const FORBIDDEN: [(&str, &str); 4] = [
+const FORBIDDEN: [(&str, &str); 5] = [
     ("size", "use `shimai volume grow` to change the size"),
     ("fencing", "the cluster's grant decides which node may write"),
     ("allow-two-primaries", "the cluster allows only one writer"),
     ("resync-after", "the resyncs of volumes cannot be ordered"),
+    ("resync-controller", "a resync paces itself unless an option such as c-plan-ahead is set"),
 ];
 
 /// The option of the catalog itself that `.res` files do not have.

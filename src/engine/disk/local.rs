@@ -20,6 +20,7 @@
 //!
 //! The replica orders the jobs, and `backing` opens and locks the disks.
 
+mod hole_queries;
 mod partial_blocks;
 #[cfg(test)]
 mod tests;
@@ -95,6 +96,7 @@ pub(in crate::engine) struct LocalDisks {
     /// An empty vector, kept to reuse its allocation.
     transfers: Vec<Transfer>,
     block_locks: BlockLocks,
+    allocated: hole_queries::AllocatedRanges,
     /// Jobs that have been handed the lock of a block, and go on in the next `pump`.
     unblocked: VecDeque<usize>,
     /// Volumes whose size was checked after the completions of this pass were reaped.
@@ -190,6 +192,7 @@ impl LocalDisks {
             copier: Copier::default(),
             transfers: Vec::new(),
             block_locks: BlockLocks::default(),
+            allocated: hole_queries::AllocatedRanges::new(),
             unblocked: VecDeque::new(),
             size_checked: vec![false; volumes],
         }
@@ -507,6 +510,9 @@ impl LocalDisks {
         events: &mut VecDeque<Event>,
     ) {
         if let Some(key) = usize::try_from(job).ok().filter(|key| self.jobs.contains(*key)) {
+            if matches!(completion.operation, Operation::FindHoles { .. }) {
+                return self.on_holes_found(key, &completion, ring, events);
+            }
             if let (Err(error @ RingError::NotDurable(_)), _) | (Err(error), Operation::Fsync { .. }) =
                 (&completion.result, &completion.operation)
             {

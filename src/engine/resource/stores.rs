@@ -55,6 +55,7 @@ impl ResourceLoop {
             OpenedStore {
                 expected: ExpectedOwner { label: Label { owner, data_store, metadata_store }, recorded, force },
                 head: read_head(&opened.data),
+                is_cached: !opened.data.is_direct(),
                 data_needs_flushes: needs_flushes(&opened.data),
                 metadata_needs_flushes: opened.metadata.as_ref().is_some_and(needs_flushes),
             }

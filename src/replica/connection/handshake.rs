@@ -54,6 +54,7 @@ pub(in crate::replica) fn own_features(settings: &PeerSettings, is_managed: bool
     let packed = if settings.compresses_resync { Features::LZ4 } else { Features::NONE };
     let always = Features::OURS
         .with(Features::LAST_DISK)
+        .with(Features::PACED_RESYNC)
         .with(Features::REPAIR)
         .with(Features::UNORDERED_WRITES)
         .with(Features::THIN_ZEROES);

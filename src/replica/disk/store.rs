@@ -37,6 +37,8 @@ pub(crate) struct OpenedStore {
     pub(crate) data_needs_flushes: bool,
     /// A completed write to the external metadata store may exist only in memory until it is flushed.
     pub(crate) metadata_needs_flushes: bool,
+    /// The data is read through the page cache.
+    pub(crate) is_cached: bool,
 }
 
 /// Describes a store that has lost contents while it was attached.
@@ -66,18 +68,21 @@ pub(in crate::replica) struct Store {
     pub(super) contents: Contents,
     data_needs_flushes: bool,
     metadata_needs_flushes: bool,
+    /// The data is read through the page cache.
+    pub(in crate::replica) is_cached: bool,
     /// The disk has failed, and its superblock must record the loss of data before it is released.
     records_damage: bool,
 }
 
 impl Store {
     pub(in crate::replica) fn new(opened: OpenedStore) -> Self {
-        let OpenedStore { expected, head, data_needs_flushes, metadata_needs_flushes } = opened;
+        let OpenedStore { expected, head, data_needs_flushes, metadata_needs_flushes, is_cached } = opened;
         Self {
             ownership: Some(Ownership::new(expected)),
             contents: Contents::new(head),
             data_needs_flushes,
             metadata_needs_flushes,
+            is_cached,
             records_damage: false,
         }
     }

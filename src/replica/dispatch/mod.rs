@@ -33,6 +33,7 @@ mod lease;
 mod packet;
 mod receiver;
 mod resync;
+mod resync_pacing;
 mod services;
 mod split_brain;
 mod verify;

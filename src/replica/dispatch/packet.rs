@@ -7,7 +7,7 @@ use crate::replica::action::LogLevel;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::receiver::read_queue::QueuedRead;
 use crate::replica::request::Net;
-use crate::replica::resync::EmptyReply;
+use crate::replica::resync::{EmptyReply, Wanted};
 use crate::wire::extension::{EXTENSION, Extension};
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockId, Packet, UuidFlags};
@@ -87,13 +87,14 @@ impl Resource {
             Packet::DataRequest(request) => self.queue_peer_read(volume, peer, QueuedRead::Data(request)),
             Packet::DataReply(reply) => self.on_data_reply(volume, peer, reply),
             Packet::ResyncDataRequest(request) => {
-                self.queue_peer_read(volume, peer, QueuedRead::Resync { request, digest: None, thin: false });
+                self.queue_peer_read(volume, peer, QueuedRead::Resync { request, wanted: Wanted::Data });
             }
             Packet::ThinResyncRequest(request) => {
-                self.queue_peer_read(volume, peer, QueuedRead::Resync { request, digest: None, thin: true });
+                self.queue_peer_read(volume, peer, QueuedRead::Resync { request, wanted: Wanted::Thin });
             }
             Packet::ChecksumResyncRequest { request, digest } => {
-                self.queue_peer_read(volume, peer, QueuedRead::Resync { request, digest: Some(digest), thin: false });
+                let wanted = Wanted::UnlessChecksum(digest);
+                self.queue_peer_read(volume, peer, QueuedRead::Resync { request, wanted });
             }
             Packet::OnlineVerifyRequest(request) => self.queue_peer_read(volume, peer, QueuedRead::Verify(request)),
             Packet::OnlineVerifyReply { request, digest } => self.on_verify_reply(volume, peer, request, digest),
@@ -192,6 +193,7 @@ impl Resource {
             }
             Ok(Some((volume, Extension::Record(theirs)))) => self.on_record_message(volume, peer, theirs),
             Ok(Some((_, Extension::NbdPortOffset(offset)))) => self.on_nbd_port_offset(peer, offset),
+            Ok(Some((volume, Extension::Resync(message)))) => self.on_resync_message(volume, peer, message),
             Ok(Some((volume, Extension::Repair(id, step)))) => self.on_repair_step(volume, peer, id, step),
             Err(failure) => self.fail_link(peer, failure),
         }

@@ -93,7 +93,9 @@ impl Resource {
     ) -> T {
         let (now, view, left) = (self.out.now, self.view(volume, peer), self.bits_left(volume, peer));
         let (settings, at) = (&self.session_rate(volume, peer), &mut self.peers[peer].volumes[volume]);
-        let mut context = ThrottleContext { now, view, left, settings, resync: &at.resync, counters: &mut at.counters };
+        let is_automatic = self.out.automatic.resync_rate;
+        let mut context =
+            ThrottleContext { now, view, is_automatic, left, settings, resync: &at.resync, counters: &mut at.counters };
         call(&mut at.receiver, &mut context)
     }
 }
@@ -123,6 +125,7 @@ impl Resource {
                 Err(reason) => return self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
             };
         let range = incoming.range();
+        self.resync.count_request(false);
         let pending = self.is_multi_copy().then(|| self.add_received_write(volume, range));
         let for_diskless = pending.is_none() && view.pdsk < DiskState::Inconsistent && self.volumes[volume].has_disk();
         if for_diskless {
@@ -317,8 +320,8 @@ impl Resource {
                 }
             }
             QueuedRead::Verify(request) => self.on_verify_request(volume, peer, request),
-            QueuedRead::Resync { request, digest, thin } => {
-                self.run_syncer(volume, peer, |syncer, context| syncer.on_request(context, request, digest, thin));
+            QueuedRead::Resync { request, wanted } => {
+                self.run_syncer(volume, peer, |syncer, context| syncer.on_request(context, request, wanted));
             }
         }
     }

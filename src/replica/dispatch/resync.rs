@@ -26,9 +26,11 @@ impl Resource {
             peer_is_shimai: self.has_feature(peer, Features::WORDS),
             has_thin_resync: self.has_feature(peer, Features::THIN_RESYNC),
             has_lz4: self.has_feature(peer, Features::LZ4),
+            has_paced_resync: self.has_feature(peer, Features::PACED_RESYNC) && self.has_extension(peer),
             max_request_bytes: self.peers[peer].volumes[volume].connection.max_request_bytes(),
             acked_pings: self.peers[peer].link().map(|link| link.pings_acked()),
-            has_crashed_primary: tuples.iter().flatten().any(|tuple| tuple.crashed_primary),
+            has_crashed_primary: tuples.iter().flatten().any(|tuple| tuple.crashed_primary)
+                || self.resync.crashed_copies.contains(&volume),
             is_detaching: self.commands.detaches(volume),
             slot_node: self.slot_node(volume, peer),
             is_multi_copy: self.is_multi_copy(),
@@ -226,7 +228,9 @@ impl Resource {
         for peer in self.peers.indices() {
             self.with_syncer(volume, peer, |syncer, context| syncer.on_checksum_read(context, number, first, own));
         }
-        if let Err(error) = result {
+        // A comparison that no option asks for must not fail the disk: writing the range may repair it.
+        let has_csums = self.sole_peer().is_some_and(|peer| self.peers[peer].digests.csums.is_some());
+        if let Some(error) = result.err().filter(|_| has_csums) {
             self.on_data_error(volume, &error, Attempt::Read);
         }
     }

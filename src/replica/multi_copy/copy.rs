@@ -183,6 +183,11 @@ impl Resource {
         self.set_copy_stage(volume, CopyStage::Committing);
         self.prepare_slots(volume, NodeSet(terms.copies), terms.must_merge, terms.is_full);
         self.volumes[volume].store.on_resync_started();
+        if terms.is_full {
+            self.resync.crashed_copies.remove(&volume);
+        } else if self.volumes[volume].disk.as_ref().is_some_and(|disk| disk.crashed_primary) {
+            self.resync.crashed_copies.insert(volume);
+        }
         let is_source = terms.source == self.settings.node_id;
         let stays_consistent = is_source || terms.is_required && !Mutant::CountedTargetInconsistent.active();
         let disk = (!stays_consistent).then_some(DiskState::Inconsistent);
@@ -278,6 +283,7 @@ impl Resource {
 
     fn become_synchronized(&mut self, volume: VolumeIndex) {
         self.set_copy_stage(volume, CopyStage::Synchronized);
+        self.resync.crashed_copies.remove(&volume);
         self.copies.own_lag.on_synchronized(self.out.now);
         self.settle_secondary_disk(volume);
     }

@@ -5,17 +5,16 @@
 //!
 //! A resync target paces itself by the application writes that it sees, but it does not see application reads on the
 //! source. So while applications keep this disk busy and the resync exceeds the local `c-min-rate`, only one resync
-//! request starts per 100 ms.
+//! request starts per 100 ms. The automatic rate controller sees those reads, and needs no such throttle.
 
 use std::collections::VecDeque;
-
-use bytes::Bytes;
 
 use super::state::{PeerReceiver, PeerVolumeReceiver};
 use crate::model::state::{ConnectionState, Role};
 use crate::model::time::Instant;
 use crate::replica::index::VolumeIndex;
 use crate::replica::peer::PeerCounters;
+use crate::replica::resync::Wanted;
 use crate::replica::resync::rate::TICK;
 use crate::replica::resync::state::PeerVolumeResync;
 use crate::replica::settings::ResyncSettings;
@@ -31,13 +30,7 @@ pub(in crate::replica) enum QueuedRead {
     /// A read for the peer's applications.
     Data(BlockRequest),
     /// A resync request.
-    Resync {
-        request: BlockRequest,
-        /// The digest of the target's data, in a checksum-based resync.
-        digest: Option<Bytes>,
-        /// True for a thin request: an all-zero range is reported instead of sent.
-        thin: bool,
-    },
+    Resync { request: BlockRequest, wanted: Wanted },
     /// A verify request, which needs only the digest.
     Verify(BlockRequest),
 }
@@ -66,6 +59,8 @@ pub(super) struct ResyncThrottle {
 pub(in crate::replica) struct ThrottleContext<'a> {
     pub(in crate::replica) now: Instant,
     pub(in crate::replica) view: View,
+    /// True if the local options leave the rate to the automatic controller.
+    pub(in crate::replica) is_automatic: bool,
     /// The number of blocks out of sync.
     pub(in crate::replica) left: u64,
     pub(in crate::replica) settings: &'a ResyncSettings,
@@ -78,6 +73,9 @@ impl ResyncThrottle {
     /// then passes.
     fn must_wait(&mut self, context: &mut ThrottleContext<'_>) -> bool {
         let ThrottleContext { now, view, left, settings, resync, .. } = *context;
+        if context.is_automatic && resync.is_paced() {
+            return false;
+        }
         if let Some((at, is_needed)) = self.last_check
             && now < at + TICK
         {

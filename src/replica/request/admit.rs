@@ -96,6 +96,7 @@ impl Resource {
         if kind.range().is_some_and(|range| range.end().0 > self.volumes[volume].device_sectors) {
             return self.reply(id, Err(RequestError::BeyondEnd));
         }
+        self.resync.count_request(matches!(kind, RequestKind::Read(_)));
         match kind {
             RequestKind::Read(range) => self.begin_read(id, volume, range),
             RequestKind::Flush => self.begin_flush(id, volume),

@@ -18,8 +18,10 @@ use crate::replica::settings::{PeerSettings, VolumeSettings};
 use crate::replica::split_brain::snapshot::Snapshots;
 use crate::replica::state::View;
 use crate::replica::state::tracking::PeerVolumeHandshake;
+use crate::wire::extension::Extension;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, Packet};
+use crate::wire::resync_message::ResyncMessage;
 
 /// The services and facts for one volume with one peer.
 #[derive(Debug)]
@@ -53,10 +55,11 @@ pub(in crate::replica) struct Facts {
     pub(in crate::replica) peer_is_shimai: bool,
     pub(in crate::replica) has_thin_resync: bool,
     pub(in crate::replica) has_lz4: bool,
+    pub(in crate::replica) has_paced_resync: bool,
     pub(in crate::replica) max_request_bytes: u32,
     /// The number of pings that the peer has acknowledged. `None` without a link.
     pub(in crate::replica) acked_pings: Option<u64>,
-    /// True if either node crashed as Primary.
+    /// True if either node crashed as Primary or, under multi-copy rules, this copy has crashed.
     pub(in crate::replica) has_crashed_primary: bool,
     /// True if this node has asked the peer to agree to a detach of the volume.
     pub(in crate::replica) is_detaching: bool,
@@ -81,6 +84,10 @@ impl Context<'_> {
 
     pub(super) fn send(&mut self, packet: &Packet) {
         self.sender.send(self.out, Stream::Data, packet);
+    }
+
+    pub(super) fn send_message(&mut self, message: ResyncMessage) {
+        self.sender.send_extension(self.out, &Extension::Resync(message));
     }
 
     /// Sends an acknowledgement of the given kind on the meta stream.

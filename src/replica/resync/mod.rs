@@ -13,20 +13,26 @@
 //! `state` holds the state, and `context` what a call borrows and returns. `bitmap_exchange` and `handler` precede a
 //! resync. `source` starts and ends it on the source, and `source_read` serves one request. `target` starts and ends it on
 //! the target, `target_request` requests ranges, `target_write` writes and acknowledges them, and `pending_acks` covers a
-//! race with kernel DRBD. `rate` paces the requests, and `progress` measures them.
+//! race with kernel DRBD. `rate` paces the requests as DRBD does, and `progress` measures them. `pacer` is the automatic
+//! controller, `target_paced` applies it, and `sharing` connects it to the rest of the node. `comparison` skips equal ranges
+//! after a crash.
 //!
 //! Not here: the changes of generations and states at the start and the end (`replica::state::resync`).
 
 pub(super) mod bitmap_exchange;
+mod comparison;
 pub(super) mod context;
 mod handler;
+mod pacer;
 mod pending_acks;
 pub(super) mod progress;
 pub(super) mod rate;
+pub(super) mod sharing;
 mod source;
 mod source_read;
 pub(super) mod state;
 mod target;
+mod target_paced;
 mod target_request;
 mod target_write;
 
@@ -44,10 +50,11 @@ use context::Context;
 use progress::{BLOCK_KIB, Marks, STALLED_AFTER, rate_kib};
 use source::FinalState;
 pub(super) use source::is_source;
+pub(super) use source_read::Wanted;
 use state::{PeerVolumeResync, ResyncState};
 use target::Target;
 pub(super) use target::expects_uuid;
-pub(super) use target_request::EmptyReply;
+pub(super) use target_request::{EmptyReply, block_request};
 
 key! {
     /// A resync request that the source serves.
@@ -112,6 +119,8 @@ struct Resync {
     side: Side,
     /// Progress samples for the rate.
     marks: Marks,
+    /// Present once the target has paced this resync automatically.
+    share: Option<sharing::Share>,
 }
 
 /// This node's role in a resync.
@@ -134,6 +143,7 @@ impl Resync {
             final_state: None,
             side,
             marks: Marks::new(now, total),
+            share: None,
         }
     }
 
@@ -169,6 +179,7 @@ impl Resync {
             rate_kib_per_s: rate,
             average_kib_per_s: rate_kib(done, elapsed.saturating_sub(paused)),
             want_kib_per_s: match &self.side {
+                Side::Target(target) if target.paced.is_some() => Some(rate),
                 Side::Target(target) => Some(target.controller.want_kib_per_s()),
                 Side::Source => None,
             },
@@ -228,8 +239,10 @@ pub(super) fn next_range(disk: &Disk, peer: NodeId, device_sectors: u64, from: u
     let most_blocks = (most / BLOCK_SECTORS).max(1);
     // Do not cross a 16 MiB boundary: both nodes lock in units of that size.
     let boundary = (first.0 / 4096 + 1) * 4096;
-    let clear = disk.bitmap.next_clear(slot, first).map_or(disk.bitmap.blocks(), |block| block.0);
-    let end = clear.min(boundary).min(first.0 + most_blocks);
+    let limit = boundary.min(first.0 + most_blocks).min(disk.bitmap.blocks());
+    // In a full resync, a search for the next clear bit would run to the end of the volume.
+    let is_whole = disk.bitmap.count_range(slot, first, BlockIndex(limit)) == limit - first.0;
+    let end = if is_whole { limit } else { disk.bitmap.next_clear(slot, first).map_or(limit, |block| block.0) };
     let start = first.sector();
     let last = BlockIndex(end).sector().0.min(device_sectors);
     Some(SectorRange { start, sectors: last - start.0 })

@@ -70,6 +70,10 @@ impl Controller {
         *self = Self { in_flight, arrived, budget, ..Self::new(settings) };
     }
 
+    pub(super) fn settings(&self) -> ResyncSettings {
+        self.settings
+    }
+
     /// Records that sectors were requested.
     pub(in crate::replica) fn requested(&mut self, sectors: u64) {
         self.in_flight += sectors as i64;

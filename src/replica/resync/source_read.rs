@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::context::{Context, Outcome};
 use super::state::{PeerVolumeResync, ResyncState};
-use super::{InFlight, SourceReadKey, Syncer, is_source};
+use super::{InFlight, SourceReadKey, Syncer, comparison, is_source};
 use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::time::Instant;
@@ -21,9 +21,24 @@ use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::volume::Owner;
 use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
+use crate::wire::resync_message::ResyncMessage;
 
 /// The first protocol version that can cancel a resync request.
 const VERSION_OF_CANCEL: u32 = 97;
+
+/// What the target wants to receive for a range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum Wanted {
+    Data,
+    /// The data, or a report that it is all zeroes.
+    Thin,
+    /// The data, unless it has this checksum of `csums-alg`.
+    UnlessChecksum(Bytes),
+    /// The data, unless it has this digest; see `comparison`.
+    UnlessDigest(Bytes),
+    /// Only a report of whether the range is unallocated.
+    Hole,
+}
 
 /// A resync request being served, until the target confirms it.
 #[derive(Debug)]
@@ -32,10 +47,7 @@ pub(super) struct SourceRead {
     peer: PeerIndex,
     range: SectorRange,
     block_id: BlockId,
-    /// The digest of the target's data, in a checksum-based resync.
-    digest: Option<Bytes>,
-    /// True for a thin request: an all-zero range is reported instead of sent.
-    thin: bool,
+    wanted: Wanted,
     held: Option<Held>,
     stage: Stage,
     /// True if the read's resync or connection has ended.
@@ -55,6 +67,10 @@ impl ResyncState {
     /// The volume and the peer of a source read.
     pub(in crate::replica) fn source_read_owner(&self, key: SourceReadKey) -> (VolumeIndex, PeerIndex) {
         (self.source_reads[key].volume, self.source_reads[key].peer)
+    }
+
+    pub(in crate::replica) fn is_hole_query(&self, key: SourceReadKey) -> bool {
+        self.source_reads[key].wanted == Wanted::Hole
     }
 
     /// When this read's data was sent to `peer`, if it is still unconfirmed.
@@ -100,11 +116,10 @@ impl Syncer<'_> {
         &mut self,
         context: &mut Context<'_>,
         request: BlockRequest,
-        digest: Option<Bytes>,
-        thin: bool,
+        wanted: Wanted,
     ) -> Outcome {
         let (range, block_id) = (SectorRange::from_bytes(request.sector, u64::from(request.bytes)), request.block_id);
-        if range.end().0 > context.disk.sectors || request.bytes > REQUEST_BYTES_MAX {
+        if range.end().0 > context.disk.sectors || request.bytes > REQUEST_BYTES_MAX && wanted != Wanted::Hole {
             return Outcome::ProtocolError(format!("a resync request for {range}, beyond the device or above 1 MiB"));
         }
         if context.cancels_requests() {
@@ -123,19 +138,23 @@ impl Syncer<'_> {
             context.send_ack(Packet::NegResyncDataReply, range, block_id);
             return Outcome::Continue;
         }
+        if wanted == Wanted::Hole && context.facts.reads_remotely {
+            context.send_message(ResyncMessage::Allocated(range));
+            return Outcome::Continue;
+        }
+        let skips_lock = wanted == Wanted::Hole && Mutant::HoleQueryWithoutRangeLock.active();
         let key = self.shared.source_reads.insert(SourceRead {
             volume: context.disk.volume,
             peer: context.peer,
             range,
             block_id,
-            digest,
-            thin,
+            wanted,
             held: None,
             stage: Stage::Locking,
             abandoned: false,
         });
         context.receiver.begin_serving(range.bytes());
-        if Mutant::ResyncWithoutRangeLock.active() {
+        if Mutant::ResyncWithoutRangeLock.active() || skips_lock {
             return self.start_read(context, key);
         }
         let (held, is_granted) = context.locks.hold(range, Kind::ResyncRead, Owner::ResyncRead(key));
@@ -158,6 +177,10 @@ impl Syncer<'_> {
             return self.on_read(context, key, Err(error));
         }
         context.disk.read(context.out, Pending::SourceRead(key), read.range);
+        if read.wanted == Wanted::Hole {
+            // The engine only looks the range up.
+            context.disk.counters.sectors_read -= read.range.sectors;
+        }
         Outcome::Continue
     }
 
@@ -174,7 +197,9 @@ impl Syncer<'_> {
             Ok(_) if self.cancel_if_ahead(context, key) => {}
             Ok(payload) => self.send_reply(context, key, payload),
             Err(error) => {
-                self.count_failed(range);
+                if !self.shared.is_hole_query(key) {
+                    self.count_failed(range);
+                }
                 context.send_ack(Packet::NegResyncDataReply, range, block_id);
                 self.remove_read(context, key);
                 return Outcome::DiskFailed(error, Attempt::Read);
@@ -195,20 +220,32 @@ impl Syncer<'_> {
     }
 
     fn send_reply(&mut self, context: &mut Context<'_>, key: SourceReadKey, payload: Bytes) {
-        let SourceRead { range, block_id, thin, .. } = self.shared.source_reads[key];
-        if let (Some(theirs), Some(csums)) = (self.shared.source_reads[key].digest.take(), &context.digests.csums)
-            && csums.hash.digest(&payload) == theirs
+        let SourceRead { range, block_id, .. } = self.shared.source_reads[key];
+        let wanted = self.shared.source_reads[key].wanted.clone();
+        if let (Wanted::UnlessChecksum(theirs), Some(csums)) = (&wanted, &context.digests.csums)
+            && csums.hash.digest(&payload) == *theirs
         {
             self.clear_bits(context, range);
             self.count_same(range);
             context.send_ack(Packet::ResyncIsInSync, range, block_id);
             return self.remove_read(context, key);
         }
+        let thin = match wanted {
+            Wanted::Thin | Wanted::Hole => true,
+            Wanted::UnlessDigest(_) => context.preserves_holes(),
+            Wanted::Data | Wanted::UnlessChecksum(_) => false,
+        };
         if thin && is_zero(&payload) {
             if context.preserves_holes() {
                 context.counters.sectors_sent += range.sectors;
             }
             context.send(&Packet::ResyncDeallocated { sector: range.start, bytes: range.bytes() as u32 });
+        } else if wanted == Wanted::Hole {
+            context.send_message(ResyncMessage::Allocated(range));
+            return self.remove_read(context, key);
+        } else if matches!(&wanted, Wanted::UnlessDigest(theirs) if comparison::digest(&payload) == *theirs) {
+            self.count_same(range);
+            context.send_message(ResyncMessage::Equal(range));
         } else {
             context.counters.sectors_sent += range.sectors;
             let digest = context.digests.of_payload(context.facts.version, &payload);

@@ -1,6 +1,6 @@
 //! The state of resync, the questions that other code may ask about it, and the changes that need no services.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::bitmap_exchange::Exchange;
 use super::handler::HandlerState;
@@ -24,6 +24,11 @@ pub(in crate::replica) struct ResyncState {
     pub(super) source_reads: KeyedSlab<SourceReadKey, SourceRead>,
     pub(super) target_writes: KeyedSlab<TargetWriteKey, TargetWrite>,
     started: u64,
+    /// The application requests so far: this resource's reads, its writes, and all requests of the node's other resources.
+    pub(super) requests: [u64; 3],
+    /// The volumes whose copy has crashed and is not synchronized yet. Only multi-copy rules need this, because they clear
+    /// the disk's flag before the resync.
+    pub(in crate::replica) crashed_copies: BTreeSet<VolumeIndex>,
     /// Deferred peer states from aborted resyncs, still to be applied.
     pub(super) deferred_states: VecDeque<(VolumeIndex, PeerIndex, StateWord)>,
 }

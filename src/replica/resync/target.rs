@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use super::comparison::Comparisons;
 use super::context::{Context, Outcome};
 use super::rate::Controller;
 use super::state::PeerVolumeResync;
+use super::target_paced::Paced;
 use super::target_request::Request;
 use super::target_write::Written;
 use super::{Resync, Side, Syncer};
@@ -26,6 +28,9 @@ pub(super) const END_OF_PASS: u64 = u64::MAX / 2;
 #[derive(Debug)]
 pub(super) struct Target {
     pub(super) controller: Controller,
+    /// Present while the automatic controller applies in place of `controller`.
+    pub(super) paced: Option<Paced>,
+    pub(super) comparisons: Comparisons,
     /// The block at which the search for the next out-of-sync bit starts.
     pub(super) cursor: u64,
     /// The outstanding requests, by first sector.
@@ -50,6 +55,8 @@ impl Target {
     fn new(controller: Controller) -> Self {
         Self {
             controller,
+            paced: None,
+            comparisons: Comparisons::default(),
             cursor: 0,
             requests: BTreeMap::new(),
             requested_sectors: 0,

@@ -5,11 +5,12 @@
 use bytes::Bytes;
 
 use super::context::{Context, Outcome};
+use super::pacer::Completion;
 use super::rate::TICK;
 use super::state::PeerVolumeResync;
 use super::target::{END_OF_PASS, Target};
 use super::target_write::Written;
-use super::{InFlight, Syncer, next_range};
+use super::{InFlight, Syncer, comparison, next_range};
 use crate::model::mutants::Mutant;
 use crate::model::state::ConnectionState;
 use crate::model::time::Instant;
@@ -21,6 +22,7 @@ use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::settings::VolumeSettings;
 use crate::replica::volume::Owner;
 use crate::wire::packet::{BlockId, BlockRequest, Packet, ReadReply};
+use crate::wire::resync_message::ResyncMessage;
 
 /// The largest resync request, in sectors: what kernel DRBD reads in one piece.
 const REQUEST_SECTORS_MAX: u64 = 256;
@@ -34,10 +36,27 @@ pub(super) struct Request {
     pub(super) held: Held,
     /// When the request was sent, if it has been.
     sent: Option<Instant>,
-    /// True for a thin request: the source may reply that the range is all zeroes.
-    thin: bool,
+    form: Form,
     /// True if the source has since announced a write to this range, so the reply is stale.
     pub(super) is_stale: bool,
+}
+
+/// Which replies a request allows besides the data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    Plain,
+    /// The source may reply that the range is all zeroes.
+    Thin,
+    /// The source may also reply that the range has the digest in the request.
+    Compared,
+    /// The source only replies whether the range is unallocated.
+    HoleQuery,
+}
+
+impl Form {
+    fn thin_if(is_thin: bool) -> Self {
+        if is_thin { Self::Thin } else { Self::Plain }
+    }
 }
 
 /// A reply from the source that carries no data.
@@ -47,10 +66,24 @@ pub(in crate::replica) enum EmptyReply {
     Deallocated,
     /// The checksums are equal.
     InSync,
+    /// The digests are equal, and the source awaits an acknowledgement.
+    Equal,
+    /// The range of a hole query must be requested as data.
+    Allocated,
     /// The source could not read the range.
     Failed,
     /// The source has cancelled the request for now.
     Cancelled,
+}
+
+impl Request {
+    fn send_without_digest(&self, context: &mut Context<'_>) {
+        match self.form {
+            Form::HoleQuery => context.send_message(ResyncMessage::HoleQuery(self.range)),
+            Form::Thin => context.send(&Packet::ThinResyncRequest(block_request(self.range))),
+            Form::Plain | Form::Compared => context.send(&Packet::ResyncDataRequest(block_request(self.range))),
+        }
+    }
 }
 
 impl Target {
@@ -86,7 +119,7 @@ impl Context<'_> {
     }
 
     /// True if resync requests carry checksums, so that the source skips equal blocks.
-    fn compares_checksums(&self) -> bool {
+    pub(super) fn compares_checksums(&self) -> bool {
         self.digests.csums.is_some()
             && !self.facts.is_multi_copy
             && self.facts.version >= VERSION_OF_CHECKSUMS
@@ -108,20 +141,20 @@ impl Context<'_> {
         (is_thin && granule > 0).then_some(granule)
     }
 
-    /// The next range to request, and whether the request is thin. A granule is requested whole and alone.
-    fn next_request(&self, from: u64, most: u64) -> Option<(SectorRange, bool)> {
+    /// The next range to request, and the form of the request. A granule is requested whole and alone.
+    pub(super) fn next_request(&self, from: u64, most: u64) -> Option<(SectorRange, Form)> {
         let disk = self.disk.attached.as_ref()?;
         let next = |most| next_range(disk, self.facts.slot_node, self.disk.sectors, from, most);
         let Some(granule) = self.granule() else {
             // The first range travels as data in any case. Otherwise the first sync of an empty volume would succeed over
             // a link that drops large packets, and the fault would show only when applications write.
-            return next(most).map(|range| (range, from > 0 && self.preserves_holes()));
+            return next(most).map(|range| (range, Form::thin_if(from > 0 && self.preserves_holes())));
         };
         let range = next(most.max(granule))?;
         let into = range.start.0 % granule;
         let thin = into == 0 && range.sectors >= granule;
         let sectors = if thin { granule } else { range.sectors.min(most).min(granule - into) };
-        Some((SectorRange { sectors, ..range }, thin))
+        Some((SectorRange { sectors, ..range }, Form::thin_if(thin)))
     }
 }
 
@@ -133,10 +166,13 @@ impl Syncer<'_> {
         if self.state.next_tick().is_none_or(|at| at > now) {
             return;
         }
+        let is_running = context.facts.view.conn == ConnectionState::SyncTarget;
+        if is_running && self.on_paced_tick(context) {
+            return self.try_finish_target(context);
+        }
         let (left, settings) = (context.bits_left(), &context.disk.settings.resync);
         let must_yield =
             !context.facts.is_catch_up && self.state.must_yield_to_applications(settings, context.counters, now, left);
-        let is_running = context.facts.view.conn == ConnectionState::SyncTarget;
         let target = self.state.target_mut().expect("only a target has ticks");
         target.tick_at = is_running.then_some(now + TICK);
         if !is_running {
@@ -153,6 +189,9 @@ impl Syncer<'_> {
     /// leave the link idle for most of each 100 ms.
     pub(super) fn refill(&mut self, context: &mut Context<'_>) {
         let Some(target) = self.state.target_mut() else { return };
+        if target.paced.is_some() {
+            return self.request_paced(context);
+        }
         let is_running = context.facts.view.conn == ConnectionState::SyncTarget && target.tick_at.is_some();
         let room = target.controller.fill_sectors().saturating_sub(target.requested_sectors);
         let budget = room.min(target.allowance);
@@ -170,49 +209,57 @@ impl Syncer<'_> {
             && target.requested_sectors < context.buffered_sectors_max()
         {
             let most = limit.min(budget.next_multiple_of(BLOCK_SECTORS));
-            let Some((range, thin)) = context.next_request(target.cursor, most) else {
+            let Some((range, form)) = context.next_request(target.cursor, most) else {
                 target.cursor = END_OF_PASS;
                 return;
             };
             budget = budget.saturating_sub(range.sectors);
             target.cursor = range.end().0.div_ceil(BLOCK_SECTORS);
-            if target.requests.range(..range.end().0).next_back().is_some_and(|(_, it)| it.range.overlaps(range)) {
-                // A cancelled request has moved the cursor back over ranges that are still outstanding.
-                continue;
-            }
-            let first = range.start.0;
-            let (held, is_granted) = context.locks.hold(range, Kind::ResyncPending, Owner::ResyncPending(first));
-            target.requests.insert(first, Request { range, held, sent: None, thin, is_stale: false });
-            target.requested_sectors += range.sectors;
-            target.controller.requested(range.sectors);
-            if is_granted {
-                self.send_request(context, first);
-            }
+            self.begin_request(context, range, form);
         }
+    }
+
+    /// Locks and requests a range. Returns false if a request for a part of it is outstanding.
+    pub(super) fn begin_request(&mut self, context: &mut Context<'_>, range: SectorRange, form: Form) -> bool {
+        let Some(target) = self.state.target_mut() else { return false };
+        if target.requests.range(..range.end().0).next_back().is_some_and(|(_, it)| it.range.overlaps(range)) {
+            // A cancelled request has moved the cursor back over ranges that are still outstanding.
+            return false;
+        }
+        let first = range.start.0;
+        let (held, is_granted) = context.locks.hold(range, Kind::ResyncPending, Owner::ResyncPending(first));
+        target.requests.insert(first, Request { range, held, sent: None, form, is_stale: false });
+        target.requested_sectors += range.sectors;
+        target.controller.requested(range.sectors);
+        if is_granted {
+            self.send_request(context, first);
+        }
+        true
     }
 
     /// Sends the request for the range at sector `first` once no local write overlaps it, with the local checksum if that
     /// is configured.
     pub(in crate::replica) fn send_request(&mut self, context: &mut Context<'_>, first: u64) {
         let Some(number) = self.state.number() else { return };
-        let Some(request) = self.request_mut(first) else { return };
+        let Some(target) = self.state.target_mut() else { return };
+        let Some(request) = target.requests.get_mut(&first) else { return };
         let (volume, range) = (context.disk.volume, request.range);
         // A waiting peer write may predate this resync and have failed on the source, so equal checksums would not stay
         // equal. Requested data is written after it.
-        let compares =
-            context.compares_checksums() && !context.peer_writes.write_ranges(volume).any(|it| it.overlaps(range));
+        let compares = request.form != Form::HoleQuery
+            && (context.compares_checksums() || context.compares_digests() && target.comparisons.take_turn())
+            && !context.peer_writes.write_ranges(volume).any(|it| it.overlaps(range));
         // A checksum request is sent only after the local read.
         request.sent = (!compares).then_some(context.out.now);
         if compares {
             context.disk.read(context.out, Pending::TargetChecksum(volume, number, first), range);
-        } else if request.thin {
-            context.send(&Packet::ThinResyncRequest(block_request(range)));
         } else {
-            context.send(&Packet::ResyncDataRequest(block_request(range)));
+            request.send_without_digest(context);
         }
     }
 
-    /// Sends a checksum request of resync `number` after the local read. If that failed, it requests the data.
+    /// Sends a request with a checksum or digest for resync `number` after the local read. If that failed, it requests the
+    /// data.
     pub(in crate::replica) fn on_checksum_read(
         &mut self,
         context: &mut Context<'_>,
@@ -225,6 +272,14 @@ impl Syncer<'_> {
         }
         let Some(outstanding) = self.request_mut(first) else { return };
         outstanding.sent = Some(context.out.now);
+        if !context.compares_checksums() {
+            // Zeroes need no digest: if the source has them too, it sends no data.
+            let Some(own) = own.filter(|own| context.compares_digests() && !is_zero(own)) else {
+                return outstanding.send_without_digest(context);
+            };
+            outstanding.form = Form::Compared;
+            return context.send_message(ResyncMessage::Compare(outstanding.range, comparison::digest(own)));
+        }
         let request = block_request(outstanding.range);
         let packet = match (own, &context.digests.csums) {
             (Some(own), Some(csums)) => Packet::ChecksumResyncRequest { request, digest: csums.hash.digest(own) },
@@ -263,7 +318,7 @@ impl Syncer<'_> {
         };
         let is_hole = context.preserves_holes() && is_zero(&payload);
         let content = if is_hole { Content::Zeroes { unmap: true } } else { Content::Data(payload) };
-        self.on_content(context, request, content);
+        self.on_content(context, request, Some(content));
         Outcome::Continue
     }
 
@@ -278,28 +333,40 @@ impl Syncer<'_> {
         let Some(request) = self.take_request(sector, u64::from(bytes)) else {
             let what = match reply {
                 EmptyReply::Deallocated => "a deallocated range",
-                EmptyReply::InSync => "an equal checksum",
-                EmptyReply::Failed | EmptyReply::Cancelled => "a refusal",
+                EmptyReply::InSync | EmptyReply::Equal => "an equal checksum",
+                EmptyReply::Failed | EmptyReply::Cancelled | EmptyReply::Allocated => "a refusal",
             };
             return self.on_unexpected_reply(what, sector);
         };
-        let Request { range, held, is_stale, .. } = request;
+        let Request { range, held, is_stale, form, .. } = request;
         match reply {
-            EmptyReply::Deallocated => self.on_content(context, request, Content::Zeroes { unmap: true }),
+            EmptyReply::Deallocated => self.on_content(context, request, Some(Content::Zeroes { unmap: true })),
+            EmptyReply::Equal if form == Form::Compared => self.on_content(context, request, None),
+            // The request for the data reports a failure, if there is one.
+            EmptyReply::Allocated | EmptyReply::Failed if form == Form::HoleQuery => {
+                self.drop_request(context, request);
+                self.refill(context);
+            }
+            EmptyReply::Equal | EmptyReply::Allocated => {
+                self.drop_request(context, request);
+                return Outcome::ProtocolError(format!(
+                    "the resync reply for sector {sector} does not fit its request"
+                ));
+            }
             EmptyReply::InSync if !is_stale => {
                 context.locks.release(held);
                 self.count_same(range);
                 // The range still needs a flush, since an earlier resync may have written it without one.
-                self.queue_for_flush(context, Written { range, was_equal: true });
+                self.queue_for_flush(context, Written { range, was_equal: true, completion: Completion::WithoutData });
                 self.refill(context);
             }
             EmptyReply::InSync | EmptyReply::Cancelled => {
-                context.locks.release(held);
+                self.drop_request(context, request);
                 self.rewind_to(range);
                 self.try_finish_target(context);
             }
             EmptyReply::Failed => {
-                context.locks.release(held);
+                self.drop_request(context, request);
                 self.count_failed(range);
                 self.try_finish_target(context);
             }
@@ -307,8 +374,17 @@ impl Syncer<'_> {
         Outcome::Continue
     }
 
-    /// Handles a reply on the data stream, which is to be written.
-    fn on_content(&mut self, context: &mut Context<'_>, request: Request, content: Content) {
+    /// Ends a request whose range stays out of sync.
+    pub(super) fn drop_request(&mut self, context: &mut Context<'_>, request: Request) {
+        context.locks.release(request.held);
+        self.complete_paced(context.out.now, request.range, Completion::Dropped);
+    }
+
+    /// Handles a reply on the data stream, which is to be written. Without content, the range is equal already.
+    fn on_content(&mut self, context: &mut Context<'_>, request: Request, content: Option<Content>) {
+        if let Some(target) = self.state.target_mut().filter(|_| request.form == Form::Compared) {
+            target.comparisons.record(content.is_none());
+        }
         if let Some(sent) = request.sent {
             self.state.pending_acks.on_reply(context, sent);
         }
@@ -335,6 +411,6 @@ impl Syncer<'_> {
     }
 }
 
-fn block_request(range: SectorRange) -> BlockRequest {
+pub(in crate::replica) fn block_request(range: SectorRange) -> BlockRequest {
     BlockRequest { sector: range.start, block_id: BlockId::RESYNC, bytes: range.bytes() as u32 }
 }

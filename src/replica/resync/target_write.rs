@@ -3,6 +3,7 @@
 //! Written ranges are flushed in batches, and only then are their bits cleared and acknowledged.
 
 use super::context::{Context, Outcome};
+use super::pacer::Completion;
 use super::state::{PeerVolumeResync, ResyncState};
 use super::target::Target;
 use super::target_request::Request;
@@ -25,7 +26,8 @@ pub(super) struct TargetWrite {
     volume: VolumeIndex,
     peer: PeerIndex,
     range: SectorRange,
-    content: Content,
+    /// `None` if the range was found equal. It then only waits for earlier writes, and for the flush.
+    content: Option<Content>,
     held: Held,
     /// True if the write's resync has been aborted.
     abandoned: bool,
@@ -38,6 +40,7 @@ pub(super) struct Written {
     /// True if the checksums were equal, so the source expects no ack. An earlier resync may still have left unflushed
     /// writes here.
     pub(super) was_equal: bool,
+    pub(super) completion: Completion,
 }
 
 impl Target {
@@ -99,14 +102,16 @@ impl ResyncState {
 impl Syncer<'_> {
     /// Writes a resync reply. Local writes that waited for it keep waiting until it is written, because it is older
     /// than they are.
-    pub(super) fn write_reply(&mut self, context: &mut Context<'_>, request: Request, content: Content) {
+    pub(super) fn write_reply(&mut self, context: &mut Context<'_>, request: Request, content: Option<Content>) {
         let Request { range, held, is_stale, .. } = request;
         if is_stale {
-            context.locks.release(held);
+            self.drop_request(context, request);
             self.rewind_to(range);
             return context.send_ack(Packet::NegAck, range, BlockId::RESYNC);
         }
-        if matches!(content, Content::Data(_)) || context.preserves_holes() {
+        if content.is_none() {
+            self.count_same(range);
+        } else if matches!(content, Some(Content::Data(_))) || context.preserves_holes() {
             context.counters.sectors_received += range.sectors;
         }
         let (volume, peer) = (context.disk.volume, context.peer);
@@ -123,8 +128,17 @@ impl Syncer<'_> {
         if write.abandoned || !context.has_disk() {
             return context.locks.release(self.shared.target_writes.remove(key).held);
         }
+        let Some(content) = &write.content else {
+            let TargetWrite { range, held, .. } = self.shared.target_writes.remove(key);
+            context.locks.release(held);
+            let written = Written { range, was_equal: false, completion: Completion::WithoutData };
+            if Mutant::EqualRangeNotFlushed.active() {
+                return self.confirm(context, written);
+            }
+            return self.queue_for_flush(context, written);
+        };
         let offset = write.range.start.byte();
-        let operation = match &write.content {
+        let operation = match content {
             Content::Data(payload) => {
                 DiskOperation::Write { area: Area::Data, offset, payload: payload.clone(), preflush: false, fua: false }
             }
@@ -143,9 +157,11 @@ impl Syncer<'_> {
         key: TargetWriteKey,
         result: Result<(), DiskError>,
     ) -> Outcome {
-        let TargetWrite { range, held, abandoned, .. } = self.shared.target_writes.remove(key);
+        let TargetWrite { range, held, abandoned, content, .. } = self.shared.target_writes.remove(key);
         context.locks.release(held);
-        let written = Written { range, was_equal: false };
+        let has_data = matches!(content, Some(Content::Data(_)));
+        let completion = if has_data { Completion::Transferred } else { Completion::WithoutData };
+        let written = Written { range, was_equal: false, completion };
         match result {
             _ if abandoned => {}
             Ok(()) => self.queue_for_flush(context, written),
@@ -165,7 +181,8 @@ impl Syncer<'_> {
     }
 
     /// Counts a range as failed, and sends a negative ack if the source expects one.
-    fn fail_range(&mut self, context: &mut Context<'_>, Written { range, was_equal }: Written) {
+    fn fail_range(&mut self, context: &mut Context<'_>, Written { range, was_equal, .. }: Written) {
+        self.complete_paced(context.out.now, range, Completion::Dropped);
         self.count_failed(range);
         if !was_equal {
             context.send_ack(Packet::NegAck, range, BlockId::RESYNC);
@@ -194,20 +211,25 @@ impl Syncer<'_> {
         context.disk.submit_direct(context.out, pending, operation);
     }
 
+    fn confirm(&mut self, context: &mut Context<'_>, Written { range, was_equal, completion }: Written) {
+        self.complete_paced(context.out.now, range, completion);
+        if was_equal {
+            // The source cleared its bits before it reported equal checksums.
+            self.clear_bits(context, range);
+        } else {
+            self.clear_synced(context, range);
+            context.send_ack(Packet::ResyncWriteAck, range, BlockId::RESYNC);
+        }
+    }
+
     /// Clears and acknowledges the ranges that a successful flush of resync `number` has made durable.
     pub(in crate::replica) fn on_flushed(&mut self, context: &mut Context<'_>, number: u64) {
         if self.state.number() != Some(number) {
             return;
         }
         let Some(target) = self.state.target_mut() else { return };
-        for Written { range, was_equal } in std::mem::take(&mut target.flushing) {
-            if was_equal {
-                // The source cleared its bits before it reported equal checksums.
-                self.clear_bits(context, range);
-            } else {
-                self.clear_synced(context, range);
-                context.send_ack(Packet::ResyncWriteAck, range, BlockId::RESYNC);
-            }
+        for written in std::mem::take(&mut target.flushing) {
+            self.confirm(context, written);
         }
         self.state.pending_acks.send_ping(context);
         self.flush_written(context);

@@ -30,6 +30,7 @@ impl Fixture {
             head: Some(xfs_head()),
             data_needs_flushes: true,
             metadata_needs_flushes: false,
+            is_cached: false,
         })));
         fixture.attach();
         fixture

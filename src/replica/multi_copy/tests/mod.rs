@@ -54,6 +54,21 @@ fn acknowledged_write_is_on_every_copy() {
 }
 
 #[test]
+fn crashed_primary_is_resynced_only_where_digests_differ_or_it_cannot_read() {
+    for mut lab in labs("ccc") {
+        (0..BLOCKS).step_by(8).for_each(|block| lab.write(block, 1));
+        lab.restart(0);
+        let automatic = crate::replica::AutomaticOptions { resync_digests: true, ..Default::default() };
+        lab.nodes[0].resource.set_automatic_options(automatic);
+        (*lab.stored(0, 5), lab.nodes[0].unreadable_block) = (9, Some(120));
+        lab.drop_copy(0);
+        lab.promote(1);
+        lab.await_synchronized();
+        assert_eq!([5, 60, 120].map(|block| lab.nodes[0].written.contains(&block)), [true, false, true]);
+    }
+}
+
+#[test]
 fn reply_waits_until_the_lost_copy_is_dropped() {
     for mut lab in labs("ccc") {
         let write = lab.begin_write(5, 1);
