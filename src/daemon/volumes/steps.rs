@@ -289,7 +289,7 @@ async fn resize(node: &Node, state: &ClusterState, name: &str, size: u64) -> Res
         if let Some(peer) = peers.iter().find(is_awaited) {
             return Err(format!("{name} grows when the copy on {} is connected again", peer.name).into());
         }
-        // A pair resyncs the added range, because it holds the old metadata, which differs between the nodes.
+        // Each copy zeroes the added range. A pair with a node of release 0.2.0 resyncs it instead.
         let sectors = Some(size / SECTOR_BYTES);
         let resize = Command::Resize { volume: 0, sectors, assume_peer_has_space: false, assume_clean: false };
         running.command(resize).await.map_err(|error| format!("cannot resize {name}: {error}"))?;

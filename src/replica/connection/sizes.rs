@@ -34,6 +34,8 @@ pub(in crate::replica) struct LocalSizes {
     /// The size of a shrink that the local operator requested and the peer has not confirmed.
     pub(in crate::replica) requested_shrink: Option<u64>,
     pub(in crate::replica) disk_state: DiskState,
+    /// True if the volume grows only by a resize command, which zeroes the added space.
+    pub(in crate::replica) grows_by_command: bool,
     /// The negotiated protocol version.
     pub(in crate::replica) version: u32,
 }
@@ -130,7 +132,8 @@ impl PeerVolumeConnection {
         let own = min_not_zero(capacity, self.sent_capacity);
         let user = min_not_zero(local.user, theirs.u_size);
         let both = if theirs.d_size == 0 { local.device.min(own) } else { own.min(theirs.d_size) };
-        let size = min_not_zero(both, user);
+        let largest = if local.grows_by_command { local.device.max(theirs.c_size) } else { 0 };
+        let size = min_not_zero(if largest > 0 { both.min(largest) } else { both }, user);
         let has_data = local.disk_state >= DiskState::Outdated;
         // The local operator requested this shrink, and the peer has performed it.
         let is_wanted = local.requested_shrink == Some(size) && (theirs.u_size, theirs.c_size) == (size, size);

@@ -78,6 +78,8 @@ pub(in crate::replica) struct PeerFacts {
     pub(in crate::replica) is_shimai: bool,
     /// True if the peer confirms a shrink, and expects the same (`Features::LAST_DISK`).
     pub(in crate::replica) confirms_shrink: bool,
+    /// True if the peer zeroes added space when it is asked to (`Features::ZEROED_GROWTH`).
+    pub(in crate::replica) zeroes_added_space: bool,
     /// True if this node has DRBD's `RESOLVE_CONFLICTS` flag on the connection.
     pub(in crate::replica) resolves_conflicts: bool,
     /// True while the handshake of any volume is running.

@@ -38,6 +38,7 @@ impl Resource {
                 version: self.version(peer),
                 is_shimai: self.has_feature(peer, Features::WORDS),
                 confirms_shrink: self.has_feature(peer, Features::LAST_DISK),
+                zeroes_added_space: self.has_feature(peer, Features::ZEROED_GROWTH),
                 resolves_conflicts: state.link().is_some_and(|link| link.resolves_conflicts()),
                 is_in_handshake: self.is_in_handshake(peer),
                 is_exchanging_bitmap: state.volumes[volume].resync.is_exchanging_bitmaps(),
@@ -112,8 +113,13 @@ impl Resource {
             }
             Outcome::CapacityKnown(placed) if self.is_multi_copy() => self.on_capacity_known(volume, placed),
             Outcome::CapacityKnown(placed) => {
-                self.reply_to_capacity_requests(volume);
-                self.run_backing(volume, |backing, cx| backing.continue_resize(cx, placed));
+                let is_zeroing = self.with_backing(volume, Backing::zero_added_space);
+                if !is_zeroing {
+                    self.reply_to_capacity_requests(volume);
+                }
+                if !is_zeroing || placed.is_err() {
+                    self.run_backing(volume, |backing, cx| backing.continue_resize(cx, placed));
+                }
             }
             Outcome::RequestResize(peer, flags) => {
                 self.send_uuids(volume, peer);
@@ -302,6 +308,17 @@ impl Resource {
         self.route_disk(volume, outcome);
         if let Some(applied) = applied {
             self.run_backing(volume, |backing, cx| backing.reply_to_sizes(cx, peer, theirs, applied));
+        }
+    }
+
+    pub(super) fn on_added_space_zeroed(&mut self, volume: VolumeIndex, result: Result<(), DiskError>) {
+        if self.is_multi_copy() {
+            return self.on_space_of_copy_zeroed(volume, result);
+        }
+        self.with_backing(volume, |backing, cx| backing.on_piece_zeroed(cx, result.is_err()));
+        if let Err(error) = result {
+            // As after a failed metadata move, the disk is detached under every policy, which ends the resize.
+            self.on_metadata_error(volume, &error);
         }
     }
 

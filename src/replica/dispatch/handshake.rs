@@ -21,6 +21,7 @@ impl Resource {
         let own = handshake::own_features(&self.peers[peer].settings, self.lease.gate().is_managed());
         let rules =
             if self.is_multi_copy() { Features::MULTI_COPY.with(Features::LOG_EXTENTS) } else { Features::NONE };
+        let rules = if self.out.automatic.size { rules.with(Features::ZEROED_GROWTH) } else { rules };
         ConnectionFeatures { features: own.features.with(rules), ..own }
     }
 
@@ -140,6 +141,7 @@ impl Resource {
             device: state.device_sectors,
             requested_shrink: state.backing.unanswered_shrink(),
             disk_state: state.disk_state,
+            grows_by_command: self.has_feature(peer, Features::ZEROED_GROWTH),
             version: self.version(peer),
         }
     }
@@ -174,6 +176,12 @@ impl Resource {
             sizes::Outcome::PeerTooSmall(reason) => {
                 self.note_mismatch_with_peer(volume);
                 self.stand_alone(peer, &reason);
+            }
+            sizes::Outcome::Agreed { sectors, .. }
+                if sectors > local.device && self.volumes[volume].backing.is_zeroing() =>
+            {
+                let reason = "the peer has grown before this node had zeroed the added space";
+                self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
             }
             sizes::Outcome::Agreed { sectors, user } => {
                 self.volumes[volume].backing.adopt_size_limit(user);

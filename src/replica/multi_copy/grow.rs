@@ -19,17 +19,14 @@ use crate::model::state::Role;
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, Sector, SectorRange};
 use crate::replica::Resource;
-use crate::replica::action::{Action, Area, DiskOperation};
+use crate::replica::action::Action;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::Pending;
+use crate::replica::disk::resize::ZeroWriter;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::node_set::NodeSet;
 use crate::wire::copy_message::CopyMessage;
-
-/// The sectors that one operation zeroes: 64 MiB, as for a client's request.
-const ZERO_SECTORS_MAX: u64 = 128 << 10;
 
 /// How often a copy checks whether its device, which is too small for the volume, has been enlarged.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,8 +38,8 @@ pub(super) struct Growth {
     unzeroed: Option<SectorRange>,
     /// True if other copies may have data in that space, so that it is marked for all of them.
     differs: bool,
-    /// True while zeroes are being written, even if the change was cancelled.
-    is_zeroing: bool,
+    /// Busy while zeroes are being written, even if the change was cancelled.
+    zeroes: ZeroWriter,
     /// On a copy: true while the Primary's `Grow` has no reply, and while the device is measured for it.
     owes_reply: bool,
     is_measuring: bool,
@@ -93,32 +90,22 @@ impl Resource {
     /// True until the new size is durable.
     pub(super) fn is_size_changing(&self, volume: VolumeIndex) -> bool {
         let growth = &self.copies.volumes[volume].growth;
-        growth.unzeroed.is_some() || growth.is_zeroing || self.volumes[volume].backing.is_resizing()
+        growth.unzeroed.is_some() || growth.zeroes.is_busy() || self.volumes[volume].backing.is_resizing()
     }
 
     fn continue_size_change(&mut self, volume: VolumeIndex) {
         let growth = &mut self.copies.volumes[volume].growth;
-        let Some(rest) = growth.unzeroed.take_if(|_| !growth.is_zeroing) else { return };
+        let Some(rest) = growth.unzeroed.take_if(|_| !growth.zeroes.is_busy()) else { return };
         if rest.sectors == 0 {
             let differs = growth.differs;
             return self.set_size(volume, rest.end().0, differs);
         }
-        let piece = SectorRange { sectors: rest.sectors.min(ZERO_SECTORS_MAX), ..rest };
-        (growth.unzeroed, growth.is_zeroing) =
-            (Some(SectorRange { start: piece.end(), sectors: rest.sectors - piece.sectors }), true);
-        let operation = DiskOperation::Zero {
-            area: Area::Data,
-            offset: piece.start.byte(),
-            bytes: piece.bytes(),
-            unmap: true,
-            fua: true,
-        };
         let mut disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
-        disk.submit_direct(&mut self.out, Pending::AddedSpace(volume), operation);
+        growth.unzeroed = Some(growth.zeroes.submit(&mut self.out, &mut disk, rest));
     }
 
-    pub(in crate::replica) fn on_added_space_zeroed(&mut self, volume: VolumeIndex, result: Result<(), DiskError>) {
-        self.copies.volumes[volume].growth.is_zeroing = false;
+    pub(in crate::replica) fn on_space_of_copy_zeroed(&mut self, volume: VolumeIndex, result: Result<(), DiskError>) {
+        self.copies.volumes[volume].growth.zeroes.on_completed(self.out.now);
         self.note_copy_change();
         match result {
             Ok(()) => self.continue_size_change(volume),

@@ -1,6 +1,7 @@
 //! The local operator's `resize` command: its checks, its stages and its reply.
 
 use super::measure;
+use super::zeroing::ZEROED;
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::metadata::layout::Placement;
 use crate::model::ids::CommandId;
@@ -119,6 +120,14 @@ impl Backing {
         Ok(())
     }
 
+    /// The size up to which the command needs zeroes before it continues. They are written even if the peer cannot do the
+    /// same, because the resync then copies them.
+    pub(super) fn size_to_zero(&self, cx: &Context<'_>) -> Option<u64> {
+        let resize = self.resize.command.as_ref().filter(|resize| resize.stage == Stage::Measuring)?;
+        let zeroes = cx.out.automatic.size && cx.facts.has_disk && !resize.options.assume_clean;
+        if zeroes { target_size(cx, resize.options, resize.force).ok() } else { None }
+    }
+
     /// Continues a command that waited for the devices to be measured and the metadata to be in place.
     pub(in crate::replica) fn continue_resize(&mut self, cx: &mut Context<'_>, placed: Result<(), Refusal>) -> Outcome {
         let Some(mut resize) = self.resize.command.take_if(|resize| resize.stage == Stage::Measuring) else {
@@ -136,6 +145,7 @@ impl Backing {
             }
         };
         let peer = cx.facts.peers().find(|peer| peer.view.conn == ConnectionState::Connected).copied();
+        let is_zeroed = sectors > cx.disk.sectors && self.is_ready_to_grow(sectors, ZEROED);
         let shrinks = sectors < cx.disk.sectors;
         resize.limit_before = shrinks.then_some(self.resize.limit);
         resize.stage = peer.map_or(Stage::AwaitingDurability, |peer| Stage::AwaitingPeer(peer.index));
@@ -149,7 +159,8 @@ impl Backing {
             self.finish_resize(cx);
             return Outcome::Continue;
         };
-        Outcome::RequestResize(peer.index, options.flags() | cx.disk.store.contents.checked_flag(&peer, force))
+        let zeroed = if is_zeroed && peer.zeroes_added_space { ZEROED | Sizes::NO_RESYNC } else { 0 };
+        Outcome::RequestResize(peer.index, options.flags() | zeroed | cx.disk.store.contents.checked_flag(&peer, force))
     }
 
     /// The command, if it waits for this peer's P_SIZES.

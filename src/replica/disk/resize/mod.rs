@@ -14,14 +14,18 @@
 //! The requesting node grows last, so that no write is mirrored beyond the peer's end. For the same reason a Primary
 //! shrinks first and a Secondary last.
 //!
+//! A volume of the catalog needs no resync when it grows; see `zeroing`.
+//!
 //! `command` handles the local operator's resize and `peer` the peer's P_SIZES. This file applies a new size. See also
 //! `metadata_move`, and `connection::handshake` and `attach` for sizes on connect and attach.
 
 mod command;
 mod peer;
+mod zeroing;
 
 use self::command::Resize;
 pub(in crate::replica) use self::command::ResizeOptions;
+pub(in crate::replica) use self::zeroing::ZeroWriter;
 use super::context::{Context, Outcome};
 use super::metadata_move::{Place, place};
 use super::metadata_writer::Then;
@@ -48,6 +52,9 @@ pub(super) struct ResizeState {
     command: Option<Resize>,
     /// The peers waiting for the local capacity while it is measured, each with the flags of its request.
     capacity_requests: Vec<(PeerIndex, u16)>,
+    zeroes: ZeroWriter,
+    /// The space from the volume's end up to this sector is zeroed, once `zeroes` is idle.
+    zeroed_end: u64,
 }
 
 impl ResizeState {
@@ -146,6 +153,7 @@ impl Backing {
     /// Applies a new device size to the disk's bitmap and superblock.
     pub(super) fn resize_metadata(&mut self, cx: &mut Context<'_>, sectors: u64, differs: bool) {
         let Some(disk) = cx.disk.attached.as_mut() else { return };
+        self.resize.zeroed_end = 0;
         let durable = disk.superblock.effective_size_sectors;
         let old_end = disk.bitmap.blocks() * BLOCK_SECTORS;
         disk.bitmap.resize(sectors.div_ceil(BLOCK_SECTORS), differs);
@@ -176,6 +184,7 @@ impl Backing {
     pub(in crate::replica) fn abandon_resize(&mut self, out: &mut Output) {
         self.resize.capacity_requests.clear();
         self.resize.change = None;
+        self.resize.zeroed_end = 0;
         self.resize.unanswered_shrink = None;
         self.reply_to_resize(out, Err(StateRefusal::IsDiskless.into()));
     }

@@ -1,5 +1,6 @@
 //! Follows the size changes of a connected peer, and replies to its requests to resize.
 
+use super::zeroing::ZEROED;
 use super::{measure, min_not_zero};
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::action::LogLevel;
@@ -42,7 +43,8 @@ impl Backing {
         if follows && !(is_request && is_awaited && cx.facts.peer(peer).resolves_conflicts) {
             self.resize.limit = theirs.u_size;
         }
-        if !follows || !cx.facts.has_disk {
+        let must_zero_first = is_request && theirs.flags & ZEROED != 0;
+        if !follows || !cx.facts.has_disk || must_zero_first {
             return (Outcome::Continue, Some(AppliedSizes { is_reply, before: None }));
         }
         let most = if is_request { u64::MAX } else { theirs.c_size };
@@ -119,6 +121,10 @@ impl Backing {
             let reason = format!("the size changed ({device} -> {sectors} sectors) during a resync");
             return Outcome::Disconnect(index, ConnectionState::NetworkFailure, reason);
         }
+        if sectors > device && !self.is_ready_to_grow(sectors, flags) {
+            let reason = "the peer has grown before this node had zeroed the added space".to_owned();
+            return Outcome::Disconnect(index, ConnectionState::NetworkFailure, reason);
+        }
         self.set_size(cx, sectors, flags & Sizes::NO_RESYNC == 0);
         if sectors > device && peer.view.conn == ConnectionState::Connected {
             return self.plan_resync_of_added_space(cx, &peer, flags);
@@ -146,6 +152,9 @@ impl Backing {
     /// may arrive at any time.
     fn plan_resync_of_added_space(&mut self, cx: &mut Context<'_>, peer: &PeerFacts, flags: u16) -> Outcome {
         let (view, number) = (peer.view, cx.facts.number);
+        if flags & ZEROED != 0 {
+            return Outcome::Continue;
+        }
         if flags & Sizes::NO_RESYNC != 0 {
             cx.out.log(LogLevel::Info, format!("volume {number}: the added space is not resynced (--assume-clean)"));
             return Outcome::Continue;

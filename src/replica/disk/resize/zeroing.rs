@@ -1,0 +1,115 @@
+//! Zeroes the space by which a volume grows, so that it is equal on all copies without a resync.
+//!
+//! ```text
+//!  a pair, asked here: measure ─▶ zero ─▶ P_SIZES with ZEROED ─▶ the peer has changed ─▶ change
+//!         asked there: P_SIZES with ZEROED ─▶ measure ─▶ zero ─▶ change ─▶ P_SIZES
+//! ```
+//!
+//! Invariants: a node grows without marking the added space only when the zeroes are durable on both nodes. No node grows
+//! while it writes zeroes, which could otherwise overwrite an application's write. Nothing is stored: after a crash the
+//! zeroing is repeated, or the smaller node grows in the handshake and marks the added space.
+
+use std::time::Duration;
+
+use super::{measure, min_not_zero};
+use crate::model::mutants::Mutant;
+use crate::model::time::Instant;
+use crate::model::units::{Sector, SectorRange};
+use crate::replica::action::{Area, DiskOperation};
+use crate::replica::disk::context::Context;
+use crate::replica::disk::io::{LocalDisk, Pending};
+use crate::replica::disk::state::Backing;
+use crate::replica::output::Output;
+
+/// A flag of P_SIZES, with `Features::ZEROED_GROWTH`: the sender has zeroed the added space, and the receiver must too.
+pub(super) const ZEROED: u16 = 0x4000;
+
+/// The smallest piece, 4 MiB, and how often it may be doubled.
+const PIECE_SECTORS_MIN: u64 = 8192;
+const DOUBLINGS_MAX: u32 = 7;
+/// How long a piece may take. Applications and a promotion may have to wait for it.
+const PIECE_TIME: Duration = Duration::from_millis(100);
+
+/// Writes durable zeroes one piece at a time. The pieces are large where zeroing only changes an allocation map.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct ZeroWriter {
+    /// When the piece in flight was submitted.
+    since: Option<Instant>,
+    doublings: u32,
+}
+
+impl ZeroWriter {
+    pub(in crate::replica) fn is_busy(&self) -> bool {
+        self.since.is_some()
+    }
+
+    /// Submits the first piece of a range, and returns the rest.
+    pub(in crate::replica) fn submit(
+        &mut self,
+        out: &mut Output,
+        disk: &mut LocalDisk<'_>,
+        range: SectorRange,
+    ) -> SectorRange {
+        // A thin volume allocates each chunk that a piece covers only in part, so pieces end at round offsets.
+        let most = (PIECE_SECTORS_MIN << self.doublings) - range.start.0 % PIECE_SECTORS_MIN;
+        let piece = SectorRange { sectors: range.sectors.min(most), ..range };
+        let (offset, bytes, pending) = (piece.start.byte(), piece.bytes(), Pending::AddedSpace(disk.volume));
+        disk.submit_direct(
+            out,
+            pending,
+            DiskOperation::Zero { area: Area::Data, offset, bytes, unmap: true, fua: true },
+        );
+        self.since = Some(out.now);
+        SectorRange { start: piece.end(), sectors: range.sectors - piece.sectors }
+    }
+
+    pub(in crate::replica) fn on_completed(&mut self, now: Instant) {
+        match self.since.take().map(|since| now.since(since)) {
+            Some(time) if time < PIECE_TIME / 2 => self.doublings = DOUBLINGS_MAX.min(self.doublings + 1),
+            Some(time) if time > PIECE_TIME => self.doublings = self.doublings.saturating_sub(1),
+            _ => {}
+        }
+    }
+}
+
+/// The zeroing of a pair.
+impl Backing {
+    /// Zeroes the next piece that a waiting resize needs. Returns false once the resizes may continue.
+    pub(in crate::replica) fn zero_added_space(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.is_zeroing() {
+            return true;
+        }
+        let capacity = min_not_zero(cx.disk.attached.as_ref().map_or(0, |disk| disk.capacity()), self.resize.limit);
+        let requests = self.resize.capacity_requests.iter().filter(|(_, flags)| flags & ZEROED != 0);
+        let for_peer = requests.map(|(peer, _)| capacity.min(cx.facts.peer(*peer).capacity)).max();
+        if Mutant::PeerGrowsWithoutZeroing.active() {
+            self.resize.zeroed_end = self.resize.zeroed_end.max(for_peer.unwrap_or(0));
+        }
+        let start = self.resize.zeroed_end.max(cx.disk.sectors);
+        let end = for_peer.max(self.size_to_zero(cx)).filter(|end| *end > start && cx.facts.has_disk);
+        let Some(end) = end else { return false };
+        let range = SectorRange { start: Sector(start), sectors: end - start };
+        self.resize.zeroed_end = self.resize.zeroes.submit(cx.out, &mut cx.disk, range).start.0;
+        true
+    }
+
+    /// Continues the waiting resizes after a piece.
+    pub(in crate::replica) fn on_piece_zeroed(&mut self, cx: &mut Context<'_>, has_failed: bool) {
+        self.resize.zeroes.on_completed(cx.out.now);
+        if has_failed {
+            self.resize.zeroed_end = 0;
+        } else if cx.facts.has_disk {
+            measure(cx);
+        }
+    }
+
+    /// True while zeroes are being written beyond the volume's end.
+    pub(in crate::replica) fn is_zeroing(&self) -> bool {
+        self.resize.zeroes.is_busy()
+    }
+
+    /// True if the volume may grow to `sectors` for a P_SIZES with these flags.
+    pub(super) fn is_ready_to_grow(&self, sectors: u64, flags: u16) -> bool {
+        !self.is_zeroing() && (flags & ZEROED == 0 || sectors <= self.resize.zeroed_end)
+    }
+}
