@@ -66,6 +66,7 @@ mod recipes;
 mod released_mount;
 mod reports;
 mod resize;
+mod resyncs;
 mod rollouts;
 mod schedules;
 mod self_fencing;

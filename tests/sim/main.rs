@@ -23,6 +23,7 @@
 //! Real processes, sockets and files are tested in `tests/e2e`.
 
 mod activity_log;
+mod automatic_resync;
 mod checkpoints;
 mod client;
 mod clock;

@@ -68,7 +68,13 @@ const REPLICA_MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::ResumeBeforePromotion, 50, crate::device::contested),
     (Mutant::ResumeWithoutEveryWrite, 5000, crate::device::failing_disks),
     (Mutant::CopyMessageInPair, 20, Profile::draw),
+    (Mutant::PeerGrowsWithoutZeroing, 200, zeroed_growth),
 ];
+
+fn zeroed_growth(seed: u64) -> Profile {
+    let mut profiles = (crate::profile::FIRST_ANY_STATE + (seed << 8)..).map(Profile::from_seed);
+    profiles.find(|profile| profile.has_automatic_resync && profile.grows.is_some()).expect("some profile fits")
+}
 
 /// The mutants of the cluster manager, and of the replica under it.
 const CLUSTER_MUTANTS: &[MutantCase<Cluster>] = &[

@@ -227,6 +227,7 @@ pub(crate) struct Profile {
     pub(crate) both_disks_fail: bool,
     /// A cluster manager starts and promotes the machines.
     pub(crate) is_managed: bool,
+    pub(crate) has_automatic_resync: bool,
     pub(crate) peer: PeerSettings,
     pub(crate) volume: VolumeSettings,
 }
@@ -246,6 +247,7 @@ impl Profile {
         let rng = &mut Rng::new(mix(seed ^ 0x57a1_e000));
         (profile.follows_advice, profile.both_disks_fail) = (rng.chance(300), rng.chance(400));
         profile.draw_barriers();
+        profile.has_automatic_resync = crate::automatic_resync::is_drawn(seed);
         profile.log_scale = draw_log_scale(seed);
         profile
     }
@@ -412,6 +414,7 @@ impl Profile {
             follows_advice: false,
             both_disks_fail: false,
             is_managed: false,
+            has_automatic_resync: false,
             has_devices: false,
             peer: draw_peer(volumes > 1, rng),
             volume: draw_volume(large, rng),

@@ -449,6 +449,8 @@ impl Simulation {
         let host = &mut self.nodes[node];
         host.incarnation += 1;
         let mut resource = Resource::new(self.profile.settings(node, host.incarnation));
+        let automatic = crate::automatic_resync::options(Default::default(), self.profile.has_automatic_resync);
+        resource.set_automatic_options(automatic);
         resource.scale_activity_logs(self.profile.log_scale);
         host.process = Some(Process {
             facts: (0..volumes).map(|volume| facts(&resource, volume)).collect(),

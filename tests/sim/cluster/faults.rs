@@ -239,6 +239,7 @@ impl Profile {
             protocol: ReplicationProtocol::C,
             features: u32::MAX,
             is_managed: true,
+            has_automatic_resync: crate::automatic_resync::is_drawn(self.seed),
             log_scale: crate::activity_log::draw_log_scale(generated.seed),
             has_devices: self.faults.iter().any(|(fault, _)| *fault == Fault::Replace),
             grows: self.grows.filter(|_| generated.external.is_none()),

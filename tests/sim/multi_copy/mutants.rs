@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shimai::metadata::layout::Format;
 use shimai::model::mutants::Mutant;
-use shimai::replica::settings::ResyncSettings;
+use shimai::replica::settings::{ResyncSettings, VolumeSettings};
 
 use super::activity_log::sequential_writer;
 use super::profile::Fault::{
@@ -50,7 +50,15 @@ pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::DropBelowMinimum, 1000, Profile::synchronous),
     (Mutant::RemoveBeforeReplacement, 200, |seed| Profile::changing(seed).only_changes()),
     (Mutant::RegainedSpaceNotMarked, 100, smaller_and_then_larger_disk_forced),
+    (Mutant::EqualRangeNotFlushed, 1000, |seed| with_automatic_resync(power_losses(seed))),
+    (Mutant::DigestOfFirstSector, 300, |seed| with_automatic_resync(power_losses(seed))),
+    (Mutant::HoleQueryWithoutRangeLock, 1000, |seed| with_automatic_resync(power_losses(seed))),
 ];
+
+fn with_automatic_resync(mut profile: Profile) -> Profile {
+    profile.volume.discard_granularity = VolumeSettings::AUTOMATIC_DISCARD;
+    Profile { has_automatic_resync: true, ..profile }
+}
 
 fn power_losses(seed: u64) -> Profile {
     Profile::synchronous(seed).with_many(&[PowerLoss, DoublePowerLoss, TotalPowerLoss, Kill, Reset])

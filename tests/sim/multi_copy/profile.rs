@@ -185,6 +185,7 @@ pub(crate) struct Profile {
     /// True if a client writes to each extent in turn at the end.
     pub(crate) ends_with_sequential_writer: bool,
     pub(crate) has_handlers: bool,
+    pub(crate) has_automatic_resync: bool,
     pub(crate) fails_without_quorum: bool,
     /// The longest ordinary disk operation of each host.
     pub(crate) disk_latency: Vec<u64>,
@@ -397,6 +398,7 @@ impl Profile {
             peer: draw_peer(rng),
             log_scale: draw_log_scale(seed),
             ends_with_sequential_writer: false,
+            has_automatic_resync: false,
             has_handlers: rng.chance(200),
             fails_without_quorum: rng.chance(200),
             disk_latency: (0..hosts).map(|_| rng.spread(100 * MICROSECOND, 8 * MILLISECOND)).collect(),

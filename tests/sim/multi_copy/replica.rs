@@ -370,6 +370,8 @@ impl Simulation {
             if is_multi_copy { Resource::new_multi_copy(settings, options) } else { Resource::new(settings) };
         let now = self.clock(host);
         resource.scale_activity_logs(self.profile.log_scale);
+        let automatic = crate::automatic_resync::options(Default::default(), self.profile.has_automatic_resync);
+        resource.set_automatic_options(automatic);
         self.hosts[host].device.offer_record(&mut resource, now);
         self.operator.runs += 1;
         self.hosts[host].replica = Some(Box::new(Replica {

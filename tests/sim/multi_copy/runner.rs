@@ -120,6 +120,8 @@ fn print_failures(totals: &Totals) {
 /// Runs as many seeds as the environment requests. Each of `coverage` must be counted that often per 1000 seeds.
 fn run_seeds(test: &str, generate: fn(u64) -> Profile, coverage: &[(&str, u64)]) {
     let names = std::env::var("SHIMAI_COPIES_FAULTS").ok();
+    let generate =
+        |seed: u64| Profile { has_automatic_resync: crate::automatic_resync::is_drawn(seed), ..generate(seed) };
     let generate = |seed| names.iter().fold(generate(seed), |profile, names| profile.with_named_faults(names));
     if let Some(seed) = env_number("SHIMAI_COPIES_SEED") {
         let outcome = run(generate(seed), true);

@@ -169,3 +169,42 @@ fn a_volume_shrinks_on_both_nodes() {
         scenario.end();
     }
 }
+
+/// The Primary, or both nodes, lose power at any step of the resize of a created volume, or after it.
+#[test]
+fn zeroed_growth_keeps_the_peer_up_to_date_and_adds_zeroes_through_any_crash() {
+    for seed in sample(600..680) {
+        let mut scenario = Scenario::serving(Profile { has_automatic_resync: true, ..Profile::plain(seed, BEFORE) });
+        (0..10).for_each(|number| scenario.write_somewhere(number));
+        scenario.until_requests_done();
+        let (old, sectors) = (scenario.facts(0).device_sectors, scenario.grow_disks());
+        scenario.resize(0, None);
+        let deadline = scenario.sim.now + SECOND;
+        for _ in 0..(seed - 600) * 2 {
+            scenario.sim.step(deadline);
+            scenario.expect(scenario.facts(1).is_in_sync(), "the peer stays in sync");
+        }
+        scenario.lose_power(0);
+        scenario.until_disconnected(1);
+        if seed % 2 == 0 {
+            scenario.lose_power(1);
+            (0..2).for_each(|node| scenario.start(node));
+            scenario.until_in_sync();
+            scenario.promote(1, false);
+        } else {
+            scenario.promote(1, false);
+            scenario.start(0);
+            scenario.until_in_sync();
+        }
+        scenario.resize(1, None);
+        scenario.until_commands_done();
+        scenario.until("both have the new size", |sim| both_have(sim, sectors));
+        scenario.until_in_sync();
+        for node in 0..2 {
+            let added = scenario.sim.nodes[node].disks[0].view.read(old, sectors - old);
+            scenario.expect(crate::contents::is_zero(&added), "the added space is all zeroes");
+        }
+        scenario.sim.layouts[0].usable_sectors = sectors;
+        scenario.end();
+    }
+}

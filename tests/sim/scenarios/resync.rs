@@ -120,3 +120,28 @@ const RESYNC: ResyncSettings = ResyncSettings {
     max_rate_kib: 400_000,
     min_rate_kib: 0,
 };
+
+#[test]
+fn resync_after_a_crash_sends_only_the_range_whose_digest_differs() {
+    for seed in sample(700..708) {
+        let mut profile = Profile { has_automatic_resync: true, ..Profile::plain(seed, 16) };
+        (profile.peer.csums, profile.peer.compresses_resync) = (None, false);
+        let mut scenario = Scenario::serving(profile);
+        // Every request for the first extent finds data.
+        for number in 0..64 {
+            scenario.write(0, number * 128, 8);
+        }
+        scenario.until_requests_done();
+        scenario.run_for(10 * SECOND);
+        scenario.sim.kill(0, Some(u64::MAX / 8));
+        scenario.until_disconnected(1);
+        scenario.promote(1, false);
+        scenario.write(1, 4000, 8);
+        scenario.until_requests_done();
+        scenario.start(0);
+        scenario.until_in_sync();
+        assert!(scenario.sim.filter.sent(0, Command::ResyncWriteAck) >= 16, "seed {seed}");
+        assert_eq!(scenario.sim.filter.sent(1, Command::ResyncDataReply), 1, "seed {seed}");
+        scenario.end();
+    }
+}
