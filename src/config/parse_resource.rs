@@ -55,6 +55,7 @@ impl Cursor {
         }
         resource.volumes.sort_by_key(|volume| volume.number);
         name_endpoints(&mut resource);
+        complete_short_names(&mut resource);
         Ok(resource)
     }
 
@@ -111,5 +112,42 @@ fn name_endpoints(resource: &mut ResourceConfig) {
             Some(HostKind::Stacked(lower)) => lower.clone(),
             Some(HostKind::Floating) | None => address.to_string(),
         };
+    }
+}
+
+/// Replaces a host name without its domain, in a connection or a mesh, by the name in the `on` section. A name that
+/// matches several hosts stays, and `check` reports it.
+fn complete_short_names(resource: &mut ResourceConfig) {
+    let ResourceConfig { hosts, connections, meshes, .. } = resource;
+    let ends = connections.iter_mut().flat_map(|it| &mut it.paths).flat_map(|it| &mut it.ends).map(|it| &mut it.host);
+    let meshed = meshes.iter_mut().flat_map(|mesh| &mut mesh.hosts).map(|host| &mut host.value);
+    for name in ends.chain(meshed).filter(|name| !hosts.iter().any(|host| host.is_named(name))) {
+        let prefix = format!("{name}.");
+        let mut matches = hosts.iter().filter_map(|host| match &host.kind {
+            HostKind::On(names) => names.iter().find(|full| full.starts_with(&prefix)),
+            HostKind::Stacked(_) | HostKind::Floating => None,
+        });
+        if let (Some(full), None) = (matches.next(), matches.next()) {
+            name.clone_from(full);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{Config, MemoryFiles};
+
+    #[test]
+    fn connection_names_a_host_without_its_domain_unless_that_is_ambiguous() {
+        let load = |text: &str| Config::load("f", &MemoryFiles::single("f", text));
+        for connection in ["connection-mesh { hosts a b.example.org; }", "connection { host a; host b.example.org; }"] {
+            let text = format!(
+                "resource data {{ device minor 0; disk /dev/vg/data; meta-disk internal; {connection}
+                    on a.example.com {{ node-id 0; address 192.0.2.1:7789; }}
+                    on b.example.org {{ node-id 1; address 192.0.2.2:7789; }} }}"
+            );
+            assert_eq!(load(&text).unwrap().resolve("data", "a.example.com").unwrap().peers.len(), 1);
+            assert!(load(&text.replace("b.example", "a.example")).is_err());
+        }
     }
 }
