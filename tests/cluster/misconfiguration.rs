@@ -3,6 +3,7 @@
 use crate::harness::node::CommandResult;
 use crate::lab::{ARBITER, Lab};
 use crate::operations::install;
+use crate::volume_lab::VolumeLab;
 use std::fs;
 use std::path::PathBuf;
 
@@ -172,4 +173,18 @@ fn generated_commands_get_no_node_fenced() {
     let is_left = |line: &&str| cluster.lab.nodes.iter().any(|node| line.contains(&*node.run_dir().to_string_lossy()));
     assert_eq!(mounts.lines().find(is_left), None, "a start with invalid parameters has attached a device");
     assert!(cluster.lab.is_primary(0), "{}", cluster.lab.summary());
+}
+
+#[test]
+fn node_add_and_node_remove_are_refused_and_name_the_membership_commands() {
+    let lab = VolumeLab::with_nodes(2);
+    lab.ok(0, "node standby bravo");
+    let before = lab.ok(0, "config show");
+    let file = lab.scratch().join("commands");
+    fs::write(&file, "node remove bravo\n").expect("the directory is writable");
+    for line in ["node remove bravo", &format!("config load {}", file.display())] {
+        assert!(lab.refused(0, line).contains("shimai cluster leave bravo"));
+    }
+    assert!(lab.refused(0, "node add charlie").contains("shimai cluster join"));
+    assert_eq!(lab.ok(0, "config show"), before);
 }

@@ -15,6 +15,7 @@ use super::Manager;
 use super::consensus::ProposeError;
 use super::fence_commands::prepare_pill_disk;
 use super::joining::{AdmissionError, Invitation};
+use super::node_changes::refuse_node_changes;
 use super::status::{has_recent_contact, now};
 use crate::Boxed;
 use shimai_cluster::agent::catalogue::{self, ValidationError};
@@ -156,8 +157,11 @@ impl Manager {
                 }
                 commands::review(&written, &mut change).map_err(AdminError::Unfit)?;
                 // A rollback restores what was accepted before, and has no --force.
-                let is_forced =
-                    arguments.iter().any(|it| it == "--force") || arguments.iter().take(2).eq(["config", "rollback"]);
+                let is_rollback = arguments.iter().take(2).eq(["config", "rollback"]);
+                if !is_rollback {
+                    refuse_node_changes(&written, &change.configuration, |node| state.members.contains_key(node))?;
+                }
+                let is_forced = is_rollback || arguments.iter().any(|it| it == "--force");
                 self.check_volumes(&written, &mut change, is_forced).await?;
                 self.announce_stops(&mut change);
                 let wait = commands::WaitCondition::of(arguments, || (written.clone(), self.plan().2));

@@ -20,6 +20,7 @@ mod heartbeat;
 mod identity;
 pub mod joining;
 mod member;
+mod node_changes;
 mod node_queries;
 mod predictions;
 pub mod program;

@@ -191,7 +191,7 @@ pub const COMMANDS: &[CommandSpec] = commands! {
     "node add" "NODE [id=NUMBER]" node::add,
         "Declares a node in a configuration file. A running cluster adds nodes when they join." "d";
     "node remove" "NODE" node::remove,
-        "Removes a node from the configuration." "c";
+        "Removes a node that is not a member from the configuration. `cluster leave` removes a member." "c";
 
     "stonith create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--disabled] [--no-default-ops] [--force]"
         create::device,
