@@ -129,7 +129,8 @@ impl Description {
         Self::Unusable(format!("{agent} is not installed{advice}"))
     }
 
-    fn faults(&self, id: &str, primitive: &Primitive) -> Vec<String> {
+    /// Returns the reasons why the agent does not accept the resource `id`.
+    pub(crate) fn faults(&self, id: &str, primitive: &Primitive) -> Vec<String> {
         let Primitive { agent, parameters, .. } = primitive;
         let unknown = |known: &[&str]| {
             let unknown_names = parameters.keys().filter(|name| !known.contains(&name.as_str()));

@@ -19,6 +19,7 @@ pub(crate) mod import;
 mod legacy;
 mod lenient;
 mod references;
+pub(crate) mod renamed;
 pub(super) mod rules;
 mod shorthands;
 mod simulation;
@@ -162,6 +163,7 @@ fn prepare(
     if legacy::is_legacy(root) {
         legacy::upgrade(&mut configuration);
     }
+    renamed::restore_names(&mut configuration);
     lenient::normalize(&mut configuration, warnings);
     conditions::evaluate(configuration, now)
 }

@@ -128,6 +128,8 @@ fn corosync(file: &ConfigBlock<'_>) -> ImportSteps {
     for device in file.all("quorum").flat_map(|quorum| quorum.all("device")) {
         let warning = "for a quorum device, add a third member: shimai cluster join --arbiter";
         steps.push((device.line, ImportStep::Warning(warning.into())));
+        let warning = "the heuristics are not imported; set the property quorum-exec or quorum-ping";
+        steps.extend(device.all("heuristics").map(|it| (it.line, ImportStep::Warning(warning.into()))));
     }
     steps
 }

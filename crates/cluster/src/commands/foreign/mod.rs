@@ -22,6 +22,7 @@ mod lines;
 mod options;
 mod paste;
 mod pcs;
+mod result_check;
 mod rgmanager;
 mod script;
 mod shell;
@@ -34,10 +35,10 @@ mod xml;
 
 use std::collections::BTreeSet;
 
-use super::draft::{all, for_each_primitive};
+use super::draft::for_each_primitive;
 use super::{hazards, render};
 use crate::agent::AgentMetadata;
-use crate::configuration::{Configuration, ServiceKind};
+use crate::configuration::Configuration;
 use agents::InstalledAgents;
 use builder::{Builder, LocatedStep};
 use step::{ImportStep, ImportSteps, command};
@@ -126,7 +127,7 @@ impl Importer {
         remarks.extend(hazards(builder.configuration()).iter().map(ToString::to_string));
         convert_fence_actions(builder.configuration_mut());
         disks::convert_drbd_resources(&mut builder, &devices);
-        check_agents(&mut builder);
+        result_check::check(&mut builder);
         report(&builder, remarks)
     }
 }
@@ -161,21 +162,6 @@ fn convert_fence_actions(configuration: &mut Configuration) {
             primitive.parameters.entry("pcmk_reboot_action".into()).or_insert(action);
         }
     });
-}
-
-/// Warns about the agents and parameters that `config load` would refuse on this machine.
-fn check_agents(builder: &mut Builder<'_>) {
-    let configuration = builder.configuration().written_out();
-    for service in all(&configuration.services) {
-        let ServiceKind::Primitive(primitive) = &service.kind else { continue };
-        let faults = builder.agents.metadata(&primitive.agent).map(|it| it.judge(&primitive.parameters));
-        let mut faults: Vec<String> = faults.iter().flatten().map(ToString::to_string).collect();
-        faults.extend(
-            builder.agents.is_missing(&primitive.agent).then(|| format!("{} is not installed", primitive.agent)),
-        );
-        let warning = |fault| ImportStep::Warning(format!("`config load` will need --force: {fault}"));
-        builder.messages.extend(faults.into_iter().map(|fault| (service.id.clone(), warning(fault))));
-    }
 }
 
 fn steps(text: &str) -> ImportSteps {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::super::create::{self, Timeouts};
 use super::super::options::{META, PROPERTIES, find};
 use super::step::{ImportStep, OperationDefinition, Pairs, command, joined, no_equivalent, pair, words};
+use crate::cib::renamed::old_name;
 use crate::cib::values::boolean;
 use crate::commands::arguments::ArgumentCursor;
 use crate::commands::option_value::OptionValue;
@@ -108,7 +109,7 @@ fn property(written: &str, value: &str) -> Vec<ImportStep> {
     // Pacemaker 1 also accepts the names with underscores.
     let name = if written.contains('-') { written.to_owned() } else { written.replace('_', "-") };
     let value = normalize(value);
-    let step = match name.as_str() {
+    let step = match old_name(&name).unwrap_or(&name) {
         "default-resource-stickiness" => return fallback(meta_command(None, &[pair("resource-stickiness", &value)])),
         "default-migration-threshold" => return fallback(meta_command(None, &[pair("migration-threshold", &value)])),
         "is-managed-default" => return fallback(meta_command(None, &[pair("is-managed", &value)])),

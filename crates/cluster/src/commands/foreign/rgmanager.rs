@@ -74,6 +74,11 @@ pub(super) fn steps(root: &Element) -> ImportSteps {
     nodes.iter().for_each(|node| fencing(root, node, &mut steps));
     let disk = "for the quorum disk: shimai quorum prepare DISK NODE NODE, and property set quorum-disk=DISK";
     steps.extend(root.child("quorumd").map(|it| (it.line, ImportStep::Note(disk.into()))));
+    for heuristic in root.descendants("heuristic") {
+        let program = heuristic.attribute("program").unwrap_or_default();
+        let warning = format!("the heuristic {program:?} is not imported; set the property quorum-exec or quorum-ping");
+        steps.push((heuristic.line, ImportStep::Warning(warning)));
+    }
     let Some(manager) = root.child("rm") else { return steps };
     let is_service = |element: &&Element| ["service", "vm"].contains(&element.name.as_str());
     let services: Vec<&Element> = manager.children.iter().filter(is_service).collect();

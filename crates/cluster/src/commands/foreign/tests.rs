@@ -398,3 +398,36 @@ proptest! {
         prop_assert_eq!(commands(&import(&format!("\u{feff}{}", write(prompt, blank, quotes, dash, end)))), plain);
     }
 }
+
+#[test]
+fn result_that_cannot_load_or_run_gets_a_warning() {
+    let heuristic = "<cluster name='lab'><quorumd><heuristic program='/bin/uplink'/></quorumd></cluster>";
+    for (text, warning) in [
+        ("pcs resource create locks ocf:pacemaker:controld clone", "locks: warning: controld cannot run"),
+        ("pcs resource create f Filesystem device=/dev/a directory=/a fstype=gfs2", "f: warning: gfs2 cannot run"),
+        ("primitive pill stonith:external/sbd", "pill: warning: the fence device has no disk"),
+        ("primitive pill stonith:external/sbd params sbd_device=/dev/a size=1", "poison-pill has no parameter size"),
+        ("pcs resource create web systemd:nginx port=80", "will need --force: systemd:nginx has no parameter"),
+        ("pcs node attribute a terminate=true", "will refuse this file: the attribute terminate"),
+        (heuristic, "the heuristic \"/bin/uplink\" is not imported"),
+        ("totem {\n}\nquorum {\n device {\n heuristics {\n mode: on\n }\n }\n}", "quorum-exec"),
+    ] {
+        let imported = import(text);
+        assert!(imported.remarks.concat().contains(warning), "{text}: {imported:?}");
+    }
+    for text in [PCS, CRM, RGMANAGER, KEEPALIVED, HARESOURCES] {
+        let mut remarks = import(text).remarks;
+        remarks.retain(|it| it.contains("`config load` will") && !it.contains("is not installed"));
+        assert_eq!(remarks, [""; 0]);
+    }
+}
+
+#[test]
+fn options_of_pacemaker_3_keep_their_values() {
+    let cib = "<cib validate-with='pacemaker-4.0'><configuration><crm_config><cluster_property_set id='s'>\
+        <nvpair id='a' name='fencing-enabled' value='false'/><nvpair id='b' name='stonith-enabled' value='true'/>\
+        </cluster_property_set></crm_config></configuration></cib>";
+    for text in [cib, "pcs property set fencing-enabled=false", "crm configure property fencing-enabled=false"] {
+        check(text, &["stonith-enabled=false"]);
+    }
+}
