@@ -7,6 +7,7 @@ use super::arguments::{Argument, ArgumentCursor, Pair};
 use super::draft::Draft;
 use super::error::CommandError;
 use super::option_value::ALERT_KINDS;
+use super::repeats::{add_once, exists};
 use crate::configuration::{Alert, Recipient};
 
 /// Handles the command `alert create path=PATH [id=ID] [options NAME=VALUE...] [meta NAME=VALUE...]`.
@@ -22,13 +23,9 @@ pub(super) fn create(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
     if alert.path.is_empty() {
         return Err(cursor.missing("path=PATH"));
     }
-    if alert.id.is_empty() {
-        alert.id = draft.unused("alert");
-    }
     parse_details(&mut alert, cursor)?;
-    let message = format!("{} will be run for cluster events, as alert {}", alert.path, alert.id);
-    draft.configuration.alerts.push(alert);
-    Ok(HandlerOutcome::Changed(message))
+    let path = alert.path.clone();
+    Ok(add_once(draft, alert, "alert", |id| format!("{path} will be run for cluster events, as alert {id}")))
 }
 
 fn path(pair: Pair<'_>) -> Result<String, CommandError> {
@@ -112,6 +109,9 @@ pub(super) fn recipient_add(
         }
     }
     let value = value.ok_or_else(|| cursor.missing("value=VALUE"))?;
+    if let Some(stored) = alert(draft, argument)?.recipients.iter().find(|it| id.is_none() && it.value == value) {
+        return Ok(exists(&stored.id));
+    }
     let id = id.unwrap_or_else(|| draft.unused(&format!("{}-recipient", argument.text)));
     let message = format!("{} will be run for {value}, as recipient {id}", argument.text);
     alert(draft, argument)?.recipients.push(Recipient { id, value });

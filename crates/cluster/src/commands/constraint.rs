@@ -4,6 +4,7 @@ use super::arguments::{Argument, ArgumentCursor, Pair};
 use super::draft::{self, Draft, find, parent};
 use super::error::{CommandError, Inapplicable};
 use super::option_value::{OptionValue, ROLES, action};
+use super::repeats::add_once;
 use super::{HandlerOutcome, render, rule};
 use crate::cib::values;
 use crate::configuration::{
@@ -75,7 +76,6 @@ pub(super) fn location_preference(
         };
         let score = if is_preferred { score } else { -score };
         let node = draft.node(node)?;
-        let id = draft.unused(&location_name(&service, &node, score));
         // Replace an earlier preference for the same node instead of adding to it.
         let is_same = |old: &Location| {
             old.service == service
@@ -85,6 +85,7 @@ pub(super) fn location_preference(
                 && old.id == location_name(&service, &node, old.score)
         };
         draft.configuration.locations.retain(|old| !is_same(old));
+        let id = draft.unused(&location_name(&service, &node, score));
         draft.configuration.locations.push(Location::new(id, &service, node, score));
     }
     Ok(HandlerOutcome::Changed(format!("{service} now {} the given nodes", verb.text)))
@@ -165,7 +166,7 @@ pub(super) fn colocation(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> 
             _ => return Err(pair.unknown("option here", ["score", "id", "rsc-role", "with-rsc-role"])),
         }
     }
-    let id = id.unwrap_or_else(|| draft.unused(&colocation_name(&dependent, &primary, strength)));
+    let (id, prefix) = (id.unwrap_or_default(), colocation_name(&dependent, &primary, strength));
     let message = match strength {
         Score::ALWAYS => format!("{dependent} runs only where {primary} runs"),
         Score::NEVER => format!("{dependent} never runs where {primary} runs"),
@@ -173,8 +174,7 @@ pub(super) fn colocation(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> 
         _ => format!("{dependent} prefers not to run where {primary} runs"),
     };
     let colocation = Colocation::new(id, dependent, primary, strength);
-    draft.configuration.colocations.push(Colocation { dependent_role, primary_role, ..colocation });
-    Ok(HandlerOutcome::Changed(message))
+    Ok(add_once(draft, Colocation { dependent_role, primary_role, ..colocation }, &prefix, |_| message))
 }
 
 /// Handles the command `constraint order [ACTION] A then [ACTION] B [NAME=VALUE]...`.
@@ -207,7 +207,7 @@ pub(super) fn order(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resul
         }
     }
     let is_mandatory = kind == OrderKind::Mandatory;
-    let id = id.unwrap_or_else(|| draft.unused(&order_name(&first, &then, is_mandatory)));
+    let (id, prefix) = (id.unwrap_or_default(), order_name(&first, &then, is_mandatory));
     let message = format!("{} {first} comes before {} {then}", action(first_action), action(then_action));
     if kind == OrderKind::Serialize || !require_all {
         let alone = |service, action, require_all| {
@@ -215,17 +215,16 @@ pub(super) fn order(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resul
             OrderedSet { set, action, needs_all: require_all }
         };
         let sets = vec![alone(first, first_action, require_all), alone(then, then_action, true)];
-        draft.configuration.order_sets.push(OrderSet { id, kind, is_symmetric, sets });
-        return Ok(HandlerOutcome::Changed(message));
+        return Ok(add_once(draft, OrderSet { id, kind, is_symmetric, sets }, &prefix, |_| message));
     }
-    draft.configuration.orders.push(OrderConstraint {
+    let order = OrderConstraint {
         first_action,
         then_action,
         is_mandatory,
         is_symmetric,
         ..OrderConstraint::new(id, first, then)
-    });
-    Ok(HandlerOutcome::Changed(message))
+    };
+    Ok(add_once(draft, order, &prefix, |_| message))
 }
 
 /// Parses the `kind` of an ordering constraint.

@@ -31,6 +31,7 @@ pub(crate) mod option_value;
 pub(crate) mod options;
 mod property;
 pub(crate) mod render;
+mod repeats;
 mod resource;
 mod resource_set;
 pub(crate) mod rule;

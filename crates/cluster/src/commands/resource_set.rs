@@ -6,6 +6,7 @@ use super::constraint::{ACTIONS, constrained_service, order_kind, role};
 use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
 use super::option_value::action;
+use super::repeats::add_once;
 use crate::configuration::{ColocationSet, OrderKind, OrderSet, OrderedAction, OrderedSet, Role, ServiceSet};
 use crate::score::Score;
 
@@ -79,10 +80,8 @@ pub(super) fn colocation(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> 
         }
         sets.push((set, wanted));
     }
-    let id = id.unwrap_or_else(|| draft.unused("colocation-set"));
-    let message = format!("the colocation set {id} was created");
-    draft.configuration.colocation_sets.push(ColocationSet { id, score, sets });
-    Ok(HandlerOutcome::Changed(message))
+    let constraint = ColocationSet { id: id.unwrap_or_default(), score, sets };
+    Ok(add_once(draft, constraint, "colocation-set", |id| format!("the colocation set {id} was created")))
 }
 
 /// Handles the command `constraint order set ...`.
@@ -112,10 +111,8 @@ pub(super) fn order(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resul
         }
         sets.push(ordered);
     }
-    let id = id.unwrap_or_else(|| draft.unused("order-set"));
-    let message = format!("the order set {id} was created");
-    draft.configuration.order_sets.push(OrderSet { id, kind, is_symmetric, sets });
-    Ok(HandlerOutcome::Changed(message))
+    let constraint = OrderSet { id: id.unwrap_or_default(), kind, is_symmetric, sets };
+    Ok(add_once(draft, constraint, "order-set", |id| format!("the order set {id} was created")))
 }
 
 fn set_arguments(set: &ServiceSet, others: Vec<String>) -> Vec<String> {

@@ -14,6 +14,7 @@ use super::arguments::{Argument, ArgumentCursor, Pair};
 use super::constraint::{constrained_service, role};
 use super::draft::Draft;
 use super::error::CommandError;
+use super::repeats::add_once;
 use crate::cib::Element;
 use crate::cib::rules::{FIELDS, KINDS, RELATIONS, add_duration, default_value_kind};
 use crate::configuration::{Discovery, LocationRule, Role, ScoreSource};
@@ -49,17 +50,9 @@ pub(super) fn location_rule(
         }
     }
     let rule = condition(cursor)?;
-    let id = id.unwrap_or_else(|| draft.unused(&format!("location-{service}-rule")));
-    let message = format!("the location rule {id} was added for {service}");
-    draft.configuration.location_rules.push(LocationRule {
-        id,
-        service,
-        rule,
-        worth: rule_score,
-        is_for_promoted,
-        discovery,
-    });
-    Ok(HandlerOutcome::Changed(message))
+    let (id, prefix) = (id.unwrap_or_default(), format!("location-{service}-rule"));
+    let constraint = LocationRule { id, service: service.clone(), rule, worth: rule_score, is_for_promoted, discovery };
+    Ok(add_once(draft, constraint, &prefix, |id| format!("the location rule {id} was added for {service}")))
 }
 
 /// Parses all remaining arguments as a condition.

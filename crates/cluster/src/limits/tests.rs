@@ -113,6 +113,7 @@ fn long_command_is_cut_at_a_character_boundary() {
 
 #[test]
 fn file_with_too_many_constraints_is_refused_at_the_first_surplus_line() {
-    let error = commands::load(&with_orders(4999), &"constraint colocation add a with b\n".repeat(1000)).unwrap_err();
+    let text: String = (1..=1000).map(|score| format!("constraint colocation add a with b {score}\n")).collect();
+    let error = commands::load(&with_orders(4999), &text).unwrap_err();
     assert!(error.line == 2 && error.to_string().contains("5000"), "{error}");
 }
