@@ -148,6 +148,10 @@ impl Inbox {
         };
     }
 
+    pub(super) fn pool(&self) -> &BufferPool {
+        &self.pool
+    }
+
     pub(super) fn framing(&self) -> Framing {
         self.framing
     }

@@ -6,8 +6,9 @@
 //! Invariant: one batch is in flight at a time. Bytes count as sent once the transport has accepted the whole batch.
 
 use std::collections::VecDeque;
+use std::io::IoSlice;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 /// The maximum number of bytes in one send. Larger sends would report progress later, and progress is how a peer that
 /// has stopped reading is detected.
@@ -51,6 +52,7 @@ impl Outbox {
     }
 
     /// Returns the number of bytes that the transport has not accepted yet.
+    #[inline]
     pub(super) fn waiting_bytes(&self) -> usize {
         self.tail.len() + self.queued_bytes + self.batch_bytes
     }
@@ -84,6 +86,40 @@ impl Outbox {
             batch.push(part);
         }
         (!batch.is_empty()).then_some(batch)
+    }
+
+    /// Fills `slices` with the first queued bytes, up to `bytes_max`, and returns the number of slices. With `consume`,
+    /// this replaces batches for a reader that copies the bytes.
+    pub(super) fn peek<'a>(&'a self, slices: &mut [IoSlice<'a>], bytes_max: usize) -> usize {
+        let (mut count, mut room) = (0, bytes_max);
+        for piece in self.queue.iter().map(|piece| &piece[..]).chain([&self.tail[..]]) {
+            let part = &piece[..piece.len().min(room)];
+            if part.is_empty() || count == slices.len() {
+                break;
+            }
+            slices[count] = IoSlice::new(part);
+            (count, room) = (count + 1, room - part.len());
+        }
+        count
+    }
+
+    /// Removes bytes that `peek` has returned, and counts them as sent.
+    pub(super) fn consume(&mut self, mut bytes: usize) {
+        self.sent_total += bytes as u64;
+        while let Some(piece) = self.queue.front_mut() {
+            self.queued_bytes -= bytes.min(piece.len());
+            if bytes < piece.len() {
+                return piece.advance(bytes);
+            }
+            bytes -= piece.len();
+            self.queue.pop_front();
+        }
+        self.tail.advance(bytes);
+    }
+
+    /// Returns the total number of bytes sent.
+    pub(super) fn sent_total(&self) -> u64 {
+        self.sent_total
     }
 
     /// Marks the batch in flight as sent. Returns the total number of bytes sent.

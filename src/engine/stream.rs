@@ -76,6 +76,8 @@ pub(super) struct Stream {
     tls_session: Option<Box<TlsSession>>,
     /// Aligns the long payloads among the decrypted bytes. Without it, each receive gives one piece.
     plaintext: Option<Box<Plaintext>>,
+    /// An empty vector, kept to reuse its allocation.
+    ciphertext: Vec<Bytes>,
     /// Whether the TLS session is currently with the handshake thread.
     is_handshake_offloaded: bool,
     state: StreamState,
@@ -97,6 +99,7 @@ impl Stream {
             outbox,
             tls_session: None,
             plaintext: None,
+            ciphertext: Vec::new(),
             is_handshake_offloaded: false,
             state,
             is_receiving: false,
@@ -129,6 +132,7 @@ impl Stream {
     }
 
     /// Returns the number of queued bytes that the socket has not accepted yet.
+    #[inline]
     pub(super) fn waiting_bytes(&self) -> usize {
         self.outbox.waiting_bytes()
             + self.tls_session.as_ref().map_or(0, |tls_session| tls_session.outbox.waiting_bytes())
@@ -174,6 +178,15 @@ impl Stream {
         }
     }
 
+    /// Whether the stream only waits for data, so `pump` has nothing to do.
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_open()
+            && self.is_receiving
+            && self.outbox.is_empty()
+            && !self.tls_session.as_ref().is_some_and(|tls_session| tls_session.has_output())
+    }
+
     /// Starts a send and a receive if possible, and is cheap otherwise. Nothing starts while the ring is full; the
     /// completion that frees a slot triggers another pass.
     ///
@@ -190,7 +203,7 @@ impl Stream {
         let is_held = self.send_delay.holds(now, ready_bytes);
         if let Some(tls_session) = self.tls_session.as_mut().filter(|_| self.state != StreamState::Ended && !is_held) {
             tls_session
-                .encrypt(&mut self.outbox, self.state != StreamState::Open)
+                .encrypt(&mut self.outbox, self.inbox.pool(), self.state != StreamState::Open)
                 .map_err(|error| error.to_string())?;
         }
         if let StreamState::Draining { earliest, latest } = self.state
@@ -203,6 +216,7 @@ impl Stream {
         }
         if !self.is_sending
             && !is_held
+            && !self.outbox.is_empty()
             && !ring.is_full()
             && let Some(batch) = self.outbox.take_batch()
         {
@@ -257,29 +271,30 @@ impl Stream {
         let result = result.and_then(|()| self.receive_more(out));
         self.inbox.grow_to_fit(out.iter().map(Bytes::len).sum());
         let Some(tls_session) = self.tls_session.as_mut().filter(|_| !out.is_empty()) else { return result };
-        let received = std::mem::take(out);
         if tls_session.is_handshaking() {
             let queue = handshakes.queue().map_err(ReceiveEnd::Tls)?;
             let job = (
                 Tag::decode(completion.tag),
                 self.tls_session.take().expect("the stream has a TLS session"),
-                received.concat(),
+                std::mem::take(out).concat(),
             );
             queue.send(job).expect("the thread lives as long as its queue");
             self.is_handshake_offloaded = true;
             return result;
         }
+        let received = &mut self.ciphertext;
+        received.append(out);
         if let Some(plaintext) = &mut self.plaintext {
             plaintext.reserve(received.iter().map(Bytes::len).sum());
             let decrypted = received
-                .iter()
-                .try_for_each(|piece| tls_session.decrypt_each(piece, |part| plaintext.append(part, out)));
+                .drain(..)
+                .try_for_each(|piece| tls_session.decrypt_each(&piece, |part| plaintext.append(part, out)));
             plaintext.flush(out);
             return decrypted.map_err(ReceiveEnd::Tls).and(result);
         }
         received
-            .iter()
-            .try_for_each(|piece| tls_session.decrypt(piece).map(|plain| out.push(plain)))
+            .drain(..)
+            .try_for_each(|piece| tls_session.decrypt(&piece).map(|plain| out.push(plain)))
             .map_err(ReceiveEnd::Tls)
             .and(result)
     }

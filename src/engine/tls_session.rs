@@ -3,6 +3,9 @@
 //! Invariants: plaintext is returned only after the handshake, and so after the other end's certificate was verified.
 //! Outgoing data is encrypted one batch at a time, as the socket accepts it, so a long reply does not block the loop.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::VecDeque;
 use std::io::{self, BufRead, IoSlice, Write};
 
@@ -13,13 +16,18 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 
 use super::outbox::Outbox;
+use crate::io::buffer::{BufferPool, CHUNK_BYTES};
 
-/// The amount of data that is encrypted ahead of the socket: the batch in flight and the next one.
-const ENCRYPT_AHEAD_BYTES: usize = 2 << 20;
+/// The amount of data that is encrypted ahead of the socket. It stays in the CPU's cache until it is sent, and the other
+/// end decrypts it while the rest of a long payload is encrypted.
+const ENCRYPT_AHEAD_BYTES: usize = 384 << 10;
 
 /// The most plaintext in one TLS record, and the most that the supported cipher suites add to it.
 const RECORD_BYTES: usize = 16 << 10;
 const RECORD_OVERHEAD_BYTES: usize = 29;
+
+/// The most pieces in one record: enough to fill it with 4 KiB payloads and their headers.
+const RECORD_PIECES_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct TlsSession {
@@ -40,7 +48,7 @@ pub(super) fn is_valid_for(certificate: &CertificateDer<'_>, name: &ServerName<'
 
 impl TlsSession {
     pub(super) fn new(mut connection: Connection) -> Self {
-        // No limit is needed, because the buffer is emptied after each batch.
+        // No limit is needed, because the buffer is emptied after each record.
         connection.set_buffer_limit(None);
         Self {
             connection,
@@ -53,6 +61,12 @@ impl TlsSession {
 
     pub(super) fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
+    }
+
+    /// Whether `encrypt` has data or a message of the protocol to send.
+    #[inline]
+    pub(super) fn has_output(&self) -> bool {
+        !self.outbox.is_empty() || self.connection.wants_write()
     }
 
     /// Decrypts received bytes, and returns the plaintext of the complete records. After an error the stream must be
@@ -81,20 +95,15 @@ impl TlsSession {
 
     /// Encrypts queued data into `socket`, up to `ENCRYPT_AHEAD_BYTES`, along with any handshake messages. With `is_last`,
     /// sends `close_notify` after the final data.
-    pub(super) fn encrypt(&mut self, socket: &mut Outbox, is_last: bool) -> io::Result<()> {
-        while socket.waiting_bytes() < ENCRYPT_AHEAD_BYTES
-            && let Some(batch) = self.outbox.take_batch()
-        {
-            // Write the batch in one call, or each header would become a separate TLS record.
-            let pieces: Vec<IoSlice<'_>> = batch.iter().map(|piece| IoSlice::new(piece)).collect();
-            let bytes: usize = batch.iter().map(Bytes::len).sum();
-            if self.connection.writer().write_vectored(&pieces)? < bytes {
-                return Err(io::ErrorKind::WriteZero.into());
+    pub(super) fn encrypt(&mut self, socket: &mut Outbox, pool: &BufferPool, is_last: bool) -> io::Result<()> {
+        while !self.outbox.is_empty() && socket.waiting_bytes() < ENCRYPT_AHEAD_BYTES {
+            if self.outbox.waiting_bytes() > RECORD_BYTES {
+                socket.push(self.encrypt_batch(pool)?);
+            } else {
+                self.encrypt_record()?;
             }
-            // A buffer that grows record by record is copied several times.
-            socket.tail().reserve(bytes + bytes.div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES);
             self.move_records(socket)?;
-            self.batch_ends.push_back((socket.total(), self.outbox.on_sent()));
+            self.batch_ends.push_back((socket.total(), self.outbox.sent_total()));
         }
         if is_last && self.outbox.is_empty() {
             self.connection.send_close_notify();
@@ -117,6 +126,37 @@ impl TlsSession {
     /// The certificate that the other end has shown.
     pub(super) fn certificate(&self) -> Option<&CertificateDer<'static>> {
         self.connection.peer_certificates()?.first()
+    }
+
+    /// Encrypts as many records as fit into a pooled buffer. rustls allocates a buffer for each record. Taking each
+    /// record before the next is encrypted lets it reuse that memory, which is then in the CPU's cache.
+    fn encrypt_batch(&mut self, pool: &BufferPool) -> io::Result<Bytes> {
+        let bytes = self.outbox.waiting_bytes();
+        let mut buffer = pool.take(CHUNK_BYTES.min(bytes + bytes.div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES));
+        let mut free = &mut buffer[..];
+        while !self.outbox.is_empty()
+            && free.len() >= self.outbox.waiting_bytes().min(RECORD_BYTES) + RECORD_OVERHEAD_BYTES
+        {
+            self.encrypt_record()?;
+            // If a key update takes the room, the rest stays with rustls for `move_records`.
+            self.connection.write_tls(&mut free)?;
+        }
+        let unused = free.len();
+        let used = buffer.len() - unused;
+        buffer.resize(used);
+        Ok(buffer.freeze())
+    }
+
+    /// Passes the plaintext of one record to rustls in one call, or each header would become a separate record.
+    fn encrypt_record(&mut self) -> io::Result<()> {
+        let mut slices = [IoSlice::new(&[]); RECORD_PIECES_MAX];
+        let count = self.outbox.peek(&mut slices, RECORD_BYTES);
+        let written = self.connection.writer().write_vectored(&slices[..count])?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        self.outbox.consume(written);
+        Ok(())
     }
 
     fn move_records(&mut self, socket: &mut Outbox) -> io::Result<()> {

@@ -2,34 +2,53 @@
 //!
 //! Plaintext must be copied out of the TLS library anyway. That copy puts a long payload where the disk can use it,
 //! which saves one copy to join its records and one to align it. Everything between two long payloads becomes one piece,
-//! because a piece costs more than copying a short payload.
+//! because a piece costs more than copying a short payload. The first payload of a receive is aligned as well.
 //!
 //! Invariant: bytes come out in stream order, without loss or duplication.
 
 use bytes::Bytes;
 
-use super::{Expect, Inbox, LARGE_PAYLOAD_BYTES};
+use super::{DISK_ALIGNMENT, Expect, HEADS_BYTES, Inbox, LARGE_PAYLOAD_BYTES};
 use crate::engine::framing::Framing;
-use crate::io::buffer::BufferPool;
+use crate::io::buffer::{BufferPool, CHUNK_BYTES, Chunk};
 
 #[derive(Debug)]
 pub(in crate::engine) struct Plaintext {
     /// Tracks the frames and holds the long payloads. It never receives from a socket.
     frames: Inbox,
-    /// The bytes since the last piece that are not part of a long payload.
-    short: Vec<u8>,
+    /// Holds the bytes that are not part of a long payload.
+    short: Chunk,
+    /// The offset in `short` of the first byte that is not yet in a piece.
+    start: usize,
 }
 
 impl Plaintext {
     pub(in crate::engine) fn new(pool: &BufferPool, framing: Framing) -> Self {
-        Self { frames: Inbox::new(pool, framing), short: Vec::new() }
+        Self { frames: Inbox::new(pool, framing), short: pool.chunk_of(HEADS_BYTES), start: 0 }
     }
 
     /// Prepares for up to `bytes` bytes of plaintext, unless long payloads are expected.
     pub(in crate::engine) fn reserve(&mut self, bytes: usize) {
-        if self.frames.single_frames == 0 {
-            self.short.reserve(bytes);
+        if self.frames.single_frames > 0 || self.start < self.short.filled() {
+            return;
         }
+        self.make_room(CHUNK_BYTES.min(bytes + DISK_ALIGNMENT));
+        if let Some(head_bytes) = self.frames.head_bytes {
+            let data = self.start + head_bytes + self.frames.digest_bytes;
+            self.short.skip(data.next_multiple_of(DISK_ALIGNMENT) - data);
+            self.start = self.short.filled();
+        }
+    }
+
+    /// Makes room in `short`, which must have been flushed. Rewinds it if none of it is in use, because that memory is
+    /// in the CPU cache.
+    fn make_room(&mut self, bytes: usize) {
+        let _ = self.short.rewind();
+        if self.short.remaining() < bytes {
+            let size = [HEADS_BYTES, CHUNK_BYTES / 4].into_iter().find(|size| bytes <= *size).unwrap_or(CHUNK_BYTES);
+            self.short = self.frames.pool.chunk_of(size.max(bytes));
+        }
+        self.start = self.short.filled();
     }
 
     /// Takes the next bytes of the stream. Appends each long payload that they complete to `out`, after the bytes that
@@ -50,17 +69,21 @@ impl Plaintext {
                 Expect::Head { wanted } => self.frames.on_head(bytes, wanted),
                 Expect::Anything => bytes.len(),
             };
-            self.short.extend_from_slice(&bytes[..count]);
+            if self.short.remaining() < count {
+                self.flush(out);
+                self.make_room(count);
+            }
+            self.short.append(&bytes[..count]);
             bytes = &bytes[count..];
         }
     }
 
     /// Appends all collected bytes to `out`, except for an incomplete long payload.
     pub(in crate::engine) fn flush(&mut self, out: &mut Vec<Bytes>) {
-        let short = std::mem::take(&mut self.short);
-        if !short.is_empty() {
-            // Shrink the buffer, because records may be mostly padding and memory is accounted by length.
-            out.push(short.into_boxed_slice().into());
+        let collected = self.start..self.short.filled();
+        self.start = collected.end;
+        if !collected.is_empty() {
+            out.extend(self.short.bytes(collected));
         }
     }
 

@@ -241,7 +241,7 @@ fn collect_plaintext(mut stream: &[u8], parts: &[(usize, bool)]) -> Vec<Bytes> {
     let (mut plaintext, mut out) = (Plaintext::new(&BufferPool::new(), Framing::Link), Vec::new());
     for &(bytes, flushes) in parts.iter().cycle() {
         let (part, rest) = stream.split_at(bytes.min(stream.len()));
-        plaintext.reserve(part.len());
+        plaintext.reserve(if flushes { part.len() } else { stream.len() });
         plaintext.append(part, &mut out);
         if flushes || rest.is_empty() {
             plaintext.flush(&mut out);
@@ -258,6 +258,14 @@ fn collect_plaintext(mut stream: &[u8], parts: &[(usize, bool)]) -> Vec<Bytes> {
 fn short_frames_of_decrypted_records_become_one_piece() {
     let stream: Vec<u8> = (0..20).flat_map(|seed| link_frame(u32::from(seed % 2) * 4096, 0, seed)).collect();
     assert_eq!(collect_plaintext(&stream, &[(16 << 10, false)]), [stream]);
+}
+
+#[test]
+fn decrypted_writes_that_arrive_one_at_a_time_are_aligned_after_the_first() {
+    let frames: Vec<Vec<u8>> = (0..20).map(|seed| link_frame(4096, 0, seed)).collect();
+    let out = collect_plaintext(&frames.concat(), &[(frames[0].len(), true)]);
+    assert!(out == frames);
+    assert!(out[1..].iter().all(|frame| is_aligned(&frame.slice(40..), 512)));
 }
 
 proptest! {

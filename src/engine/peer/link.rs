@@ -440,8 +440,12 @@ impl PeerLinks {
         ring: &mut Ring,
         events: &mut VecDeque<Event>,
     ) {
-        let mut broken = Vec::new();
+        let (mut broken, mut has_unknown) = (Vec::new(), false);
         for (id, socket) in &mut self.sockets {
+            if socket.is_known && socket.stream.is_idle() {
+                continue;
+            }
+            has_unknown |= !socket.is_known;
             socket.stream.is_awaited = is_awaited;
             let tags = (Tag::PeerReceive(*id), Tag::PeerSend(*id));
             if let Err(reason) = socket.stream.pump(now, !socket.is_throttled, tags, ring) {
@@ -453,8 +457,10 @@ impl PeerLinks {
         for failed in broken {
             self.on_failed(failed, now, ring, events);
         }
-        // Keep a socket until the replica has been notified that it closed.
-        self.sockets.retain(|_, socket| socket.is_known || !socket.stream.is_finished());
+        if has_unknown {
+            // Keep a socket until the replica has been notified that it closed.
+            self.sockets.retain(|_, socket| socket.is_known || !socket.stream.is_finished());
+        }
     }
 
     pub(in crate::engine) fn next_deadline(&self) -> Option<Instant> {
