@@ -12,7 +12,8 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::time_provider::TimeProvider;
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
+    CertificateError, CipherSuite, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig,
+    SignatureScheme,
 };
 
 use super::{ANY_MEMBER, Identity, IdentityError, fingerprint};
@@ -30,10 +31,13 @@ impl TimeProvider for FixedTime {
     }
 }
 
-/// The cryptography provider for TLS.
+/// The cryptography provider for TLS. It prefers AES-128, because the links of volumes use it for every write, and
+/// AES-256 has 14 rounds instead of 10.
 #[expect(deprecated, reason = "no post-quantum key exchange; no secret here is of use in ten years")]
 fn provider() -> CryptoProvider {
-    ring::default_provider()
+    let mut provider = ring::default_provider();
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider
 }
 
 /// The TLS client and server configurations of a member.
