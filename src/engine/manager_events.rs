@@ -41,8 +41,8 @@ impl ResourceLoop {
     /// Sends the resource's facts to the manager if they have changed since the last pass.
     pub(super) fn report_facts(&mut self) {
         let Some(manager) = &self.spec.manager else { return };
-        let facts = self.resource.tenure_facts();
-        if self.reported_facts.as_ref() != Some(&facts) {
+        if !self.reported_facts.as_ref().is_some_and(|facts| self.resource.has_tenure_facts(facts)) {
+            let facts = self.resource.tenure_facts();
             // If the manager has stopped, it renews nothing, and the lease expires by itself.
             let _ =
                 manager.send(ManagerEvent::Facts { resource: self.spec.settings.name.clone(), facts: facts.clone() });

@@ -366,10 +366,14 @@ impl ResourceLoop {
     fn handle_events(&mut self) {
         loop {
             self.step_clients();
-            let Some(event) = self.events.pop_front() else { return };
-            self.handle(event);
+            if self.events.is_empty() {
+                return;
+            }
             while let Some(event) = self.events.pop_front() {
-                self.handle(event);
+                match event {
+                    Event::Request(first) => self.handle_requests(first),
+                    event => self.handle(event),
+                }
             }
         }
     }
@@ -387,7 +391,9 @@ impl ResourceLoop {
     }
 
     fn step_clients(&mut self) {
-        self.with_exports(|nbd, exports, events, ring| nbd.step(exports, events, ring));
+        if self.nbd.needs_step() {
+            self.with_exports(|nbd, exports, events, ring| nbd.step(exports, events, ring));
+        }
     }
 
     fn advance_block_status(&mut self) {
@@ -415,6 +421,26 @@ impl ResourceLoop {
         act(&mut self.nbd, &exports, &mut self.events, &mut self.ring)
     }
 
+    /// Passes a request to the replica, together with those that directly follow it in the queue.
+    fn handle_requests(&mut self, first: Request) {
+        let Self { now, events, meters, resource, actions, .. } = self;
+        let count = events.iter().take_while(|event| matches!(event, Event::Request(_))).count();
+        let rest = (0..count).map(|_| match events.pop_front() {
+            Some(Event::Request(request)) => request,
+            _ => unreachable!("the requests were counted"),
+        });
+        let requests = std::iter::once(first).chain(rest).inspect(|request| {
+            let bytes = match &request.kind {
+                RequestKind::Read(range) => range.bytes(),
+                RequestKind::Write { payload, .. } => payload.len() as u64,
+                _ => 0,
+            };
+            meters[meter_index(request.id)].begin(*now, bytes);
+        });
+        resource.handle_requests(*now, requests, actions);
+        self.perform_actions();
+    }
+
     fn handle(&mut self, event: Event) {
         let ended = match &event {
             Event::Received { socket, .. } | Event::Sent { socket, .. } if !self.links.is_known(*socket) => return,
@@ -423,14 +449,6 @@ impl ResourceLoop {
             _ => None,
         };
         match (&event, &mut self.images) {
-            (Event::Request(Request { id, kind, .. }), _) => {
-                let bytes = match kind {
-                    RequestKind::Read(range) => range.bytes(),
-                    RequestKind::Write { payload, .. } => payload.len() as u64,
-                    _ => 0,
-                };
-                self.meters[meter_index(*id)].begin(self.now, bytes);
-            }
             (Event::UndoRead { id, range, .. }, _) => self.meters[meter_index(*id)].begin(self.now, range.bytes()),
             (Event::Disk { ticket, result: Err(error) }, _) => {
                 // End the images first, so that a failed sync also fails the writes that they were holding.
@@ -445,12 +463,19 @@ impl ResourceLoop {
             }
             _ => {}
         }
-        let mut actions = std::mem::take(&mut self.actions);
-        self.resource.handle(self.now, event, &mut actions);
-        self.store_resume_record();
+        self.resource.handle(self.now, event, &mut self.actions);
         if let Some(socket) = ended {
             self.links.suppress_events(socket);
         }
+        self.perform_actions();
+    }
+
+    fn perform_actions(&mut self) {
+        self.store_resume_record();
+        if self.actions.is_empty() {
+            return;
+        }
+        let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
             self.perform(action);
         }

@@ -94,7 +94,7 @@ use crate::replica::action::{Action, LogLevel};
 use crate::replica::admin::command::Commands;
 use crate::replica::connection::state::SharedConnectionState;
 use crate::replica::disk::io::Ticketed;
-use crate::replica::event::Event;
+use crate::replica::event::{Event, Request};
 use crate::replica::index::{IndexVec, KeyedSlab, PeerIndex, VolumeIndex};
 use crate::replica::lease::state::LeaseState;
 use crate::replica::multi_copy::state::MultiCopyState;
@@ -184,6 +184,22 @@ impl Resource {
         self.out.now = now;
         std::mem::swap(&mut self.out.actions, actions);
         self.dispatch(event);
+        self.settle();
+        std::mem::swap(&mut self.out.actions, actions);
+    }
+
+    /// Handles requests that have arrived together, as [`Self::handle`] handles one. They start in order, like requests
+    /// that have waited for I/O to resume. Other work is checked once for all of them, and writes to cold extents share
+    /// an activity log record.
+    pub fn handle_requests(
+        &mut self,
+        now: Instant,
+        requests: impl IntoIterator<Item = Request>,
+        actions: &mut Vec<Action>,
+    ) {
+        self.out.now = now;
+        std::mem::swap(&mut self.out.actions, actions);
+        requests.into_iter().for_each(|request| self.on_request(request));
         self.settle();
         std::mem::swap(&mut self.out.actions, actions);
     }

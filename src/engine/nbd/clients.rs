@@ -104,6 +104,12 @@ impl NbdClients {
             .map(|entry| entry.mark_for_service(&mut self.to_service))
     }
 
+    /// Whether `step` would visit a client.
+    #[inline]
+    pub(in crate::engine) fn has_work(&self) -> bool {
+        self.has_freed || !self.to_service.is_empty()
+    }
+
     /// Calls `parse` for each client that has input to parse, within the memory that it may use.
     pub(in crate::engine) fn step(&mut self, mut parse: impl FnMut(&mut NbdClient)) {
         let starved = if std::mem::take(&mut self.has_freed) { self.starved.len() } else { 0 };
@@ -137,7 +143,9 @@ impl NbdClients {
                 if is_served { served.push(id) } else { self.starved.push_back(id) }
             }
         }
-        self.starved.extend(served);
+        if !served.is_empty() {
+            self.starved.extend(served);
+        }
     }
 
     /// Starts the sends and receives of the marked clients. Removes and returns the clients that have finished.

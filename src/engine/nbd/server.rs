@@ -356,6 +356,12 @@ impl NbdServer {
         }
     }
 
+    /// Whether a client may have input for `step`.
+    #[inline]
+    pub(in crate::engine) fn needs_step(&self) -> bool {
+        self.clients.has_work()
+    }
+
     /// Parses the clients' input, and appends the resulting requests to `events`.
     pub(in crate::engine) fn step(&mut self, exports: &Exports<'_>, events: &mut VecDeque<Event>, ring: &mut Ring) {
         let Self {

@@ -52,6 +52,14 @@ impl Resource {
         TenureFacts { is_primary: self.role == Role::Primary, volumes }
     }
 
+    /// Whether `tenure_facts` would return these facts. It does not allocate.
+    pub(crate) fn has_tenure_facts(&self, facts: &TenureFacts) -> bool {
+        let TenureFacts { is_primary, volumes } = facts;
+        *is_primary == (self.role == Role::Primary)
+            && volumes.len() == self.volumes.len()
+            && self.volumes.indices().zip(volumes).all(|(volume, known)| self.volume_tenure(volume) == *known)
+    }
+
     fn volume_tenure(&self, volume: VolumeIndex) -> VolumeTenure {
         let state = &self.volumes[volume];
         let view = self.worst_peer(volume).map(|peer| self.view(volume, peer));
