@@ -63,6 +63,8 @@ pub(crate) struct Client {
     pub(crate) paused: bool,
     /// For each node, the other node's abandoned writes that may still reach its disk, as volume and write ID.
     lingering: [Vec<(usize, u64)>; 2],
+    /// The requests of the current burst, if they reach the replica together.
+    pub(crate) batch: Option<Vec<Request>>,
     next: u64,
     pub(crate) replies: u64,
 }
@@ -74,6 +76,7 @@ impl Client {
             open: vec![None; volumes],
             paused: false,
             lingering: Default::default(),
+            batch: None,
             next: 1,
             replies: 0,
         }
@@ -115,6 +118,7 @@ impl Simulation {
         }
         let node = *self.rng.client.pick(&primaries);
         self.open(node, volume);
+        self.client.batch = (self.profile.seed % 5 == 4 && !self.profile.promotes_both).then(Vec::new);
         for _ in 0..self.rng.client.within(1, self.profile.load.burst_max) {
             if self.client.outstanding.len() >= self.profile.load.in_flight_max {
                 break;
@@ -122,6 +126,10 @@ impl Simulation {
             let node = if self.profile.promotes_both { *self.rng.client.pick(&primaries) } else { node };
             self.open(node, volume);
             self.submit_random(node, volume);
+        }
+        if let Some(batch) = self.client.batch.take().filter(|batch| !batch.is_empty()) {
+            let clock = self.nodes[node].clock.read(self.now);
+            self.call_replica(node, true, |resource, actions| resource.handle_requests(clock, batch, actions));
         }
         if self.profile.acts_in_any_state && self.rng.nbd.chance(100) {
             self.disconnect_client(node, volume);

@@ -496,10 +496,24 @@ impl Simulation {
         if let Some((_, events)) = &mut process.paused {
             return events.push(event);
         }
+        let may_be_several = self.profile.wire.segment_max > 0 && matches!(event, Event::Received { .. });
+        match (event, &mut self.client.batch) {
+            (Event::Request(request), Some(batch)) => batch.push(request),
+            (event, _) => self.call_replica(node, may_be_several, |it, actions| it.handle(clock, event, actions)),
+        }
+    }
+
+    /// Calls a node's state machine and performs its actions.
+    pub(crate) fn call_replica(
+        &mut self,
+        node: usize,
+        may_be_several: bool,
+        call: impl FnOnce(&mut Resource, &mut Vec<Action>),
+    ) {
+        let Some(process) = self.nodes[node].process.as_mut() else { return };
         self.events += 1;
         let mut actions = std::mem::take(&mut self.actions);
-        let may_be_several = self.profile.wire.segment_max > 0 && matches!(event, Event::Received { .. });
-        process.resource.handle(clock, event, &mut actions);
+        call(&mut process.resource, &mut actions);
         process.resource.check();
         self.hash = mix(self.hash ^ (actions.len() as u64) << 8 ^ node as u64);
         // Do not check one packet's actions against the state that a later packet of the same read produces.

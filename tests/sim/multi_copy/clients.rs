@@ -55,6 +55,8 @@ struct Pending {
 pub(super) struct Clients {
     pending: BTreeMap<u64, Pending>,
     next_request: u64,
+    /// The requests of the current burst, if they reach the replica together.
+    batch: Option<Vec<Request>>,
     extra_bursts: u32,
     /// The cell at which the next request to a large volume continues.
     cursor: usize,
@@ -104,8 +106,12 @@ impl Simulation {
     pub(super) fn send_requests(&mut self, count: u64) {
         for host in 0..self.hosts.len() {
             let waiting = self.clients.pending.values().filter(|pending| pending.host == host).count() as u64;
+            self.clients.batch = (self.profile.seed % 5 == 4).then(Vec::new);
             for _ in 0..count.min((2 * self.profile.burst_max).saturating_sub(waiting)) {
                 self.send_request(host, None);
+            }
+            if let Some(batch) = self.clients.batch.take().filter(|batch| !batch.is_empty()) {
+                self.call(host, |resource, now, actions| resource.handle_requests(now, batch, actions));
             }
         }
     }
@@ -172,7 +178,11 @@ impl Simulation {
             format!("{}: request {id} on {volume} at {} +{}: {operation:?}", NAMES[host], start.0, range.sectors)
         });
         self.clients.pending.insert(id, Pending { host, volume, cells, operation, since: self.now, tenure });
-        self.handle(host, Event::Request(Request { id: RequestId(id), volume, kind }));
+        let request = Request { id: RequestId(id), volume, kind };
+        match &mut self.clients.batch {
+            Some(batch) => batch.push(request),
+            None => self.handle(host, Event::Request(request)),
+        }
     }
 
     /// Picks up to four adjacent cells inside a device of `sectors` sectors. On a large volume, most requests visit
