@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::copies::CopyFault;
+
 /// What one node knows about the copies of a resource. Only the Primary knows the state of the other copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
@@ -58,6 +60,9 @@ pub struct CopyDetail {
     pub marked_kib: u64,
     /// The age of the oldest write that the copy may lack. `None` if this node does not know.
     pub lag_ms: Option<u64>,
+    /// The fault for which this Primary keeps the copy disconnected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fault: Option<CopyFault>,
     /// Why the copy is not synchronized.
     pub reason: Option<String>,
 }

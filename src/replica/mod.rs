@@ -26,6 +26,7 @@
 //! | `resync` | The bitmap exchange, and copying out-of-sync blocks |
 //! | `verify` | Online verify and repair |
 //! | `split_brain` | Split-brain resolution and undo snapshots |
+//! | `progress` | Finding hung and slow copies, and deciding when they return |
 //! | `lease` | The reply gate, the in-sync set and the cluster handshake |
 //!
 //! The state is held by [`Resource`], `Volume`, `Peer` and `PeerVolume`. `index` defines the keys into them.
@@ -53,6 +54,7 @@ mod multi_copy;
 mod node_set;
 mod output;
 mod peer;
+mod progress;
 mod random;
 mod range_locks;
 mod receiver;
@@ -183,6 +185,9 @@ impl Resource {
     pub fn handle(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         self.out.now = now;
         std::mem::swap(&mut self.out.actions, actions);
+        if self.may_start_work(&event) {
+            self.wake_progress();
+        }
         self.dispatch(event);
         self.settle();
         std::mem::swap(&mut self.out.actions, actions);
@@ -295,12 +300,14 @@ impl Resource {
         let own = earlier(self.disk_deadline(), self.connection.rejoin_deadline());
         let own = earlier(own, self.commands.resume.next_deadline());
         let own = earlier(own, self.copies.next_deadline());
+        let own = earlier(own, self.connection.progress.next_tick);
         let with_volumes = self.volumes.iter().map(Volume::next_deadline).fold(own, earlier);
         self.peers.indices().map(|peer| self.peer_deadline(peer)).fold(with_volumes, earlier)
     }
 
     fn on_timer(&mut self) {
         self.note_copy_change();
+        self.on_progress_timer();
         self.fail_timed_out_disks();
         self.settle_rejoin();
         for peer in self.peers.indices() {

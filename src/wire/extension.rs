@@ -11,6 +11,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::command::CommandNumber;
 use super::copy_message::CopyMessage;
 use super::framing::{Header, header_bytes};
+use super::progress::ProgressMessage;
 use super::resync_message::ResyncMessage;
 use crate::model::ids::VolumeNumber;
 
@@ -28,6 +29,8 @@ pub(crate) enum Extension {
     Repair(u64, RepairStep),
     /// The sender serves the resource this far above its first NBD port.
     NbdPortOffset(u32),
+    /// It concerns the connection, whatever volume its header names.
+    Progress(ProgressMessage),
     Copy(CopyMessage),
 }
 
@@ -98,6 +101,11 @@ impl Extension {
                 out.put_u64(*id);
                 step.encode(out)
             }
+            Self::Progress(message) => {
+                out.put_u8(3);
+                message.encode(out);
+                None
+            }
             Self::NbdPortOffset(offset) => {
                 out.put_u8(2);
                 out.put_u32(*offset);
@@ -134,6 +142,7 @@ impl Extension {
             1 => Self::Repair(body.try_get_u64().ok()?, RepairStep::decode(&mut body)?),
             2 => Self::NbdPortOffset(body.try_get_u32().ok()?),
             8 => Self::Resync(ResyncMessage::decode(&mut body)?),
+            3 => Self::Progress(ProgressMessage::decode(&mut body)?),
             16 => Self::Copy(CopyMessage::decode(&mut body)?),
             _ => return None,
         };

@@ -68,6 +68,8 @@ impl Features {
     pub(crate) const PACED_RESYNC: Self = Self(1 << 24);
     /// shimai only, offered by a volume of the catalog: both nodes zero added space, and a handshake adds none.
     pub(crate) const ZEROED_GROWTH: Self = Self(1 << 19);
+    /// shimai only, offered by a managed resource with automatic timeouts: progress reports and probes may be sent.
+    pub(crate) const PROGRESS: Self = Self(1 << 23);
     /// shimai only, offered by a multi-copy resource: sessions replace DRBD's exchange of sizes, generations and states.
     pub const MULTI_COPY: Self = Self(1 << 22);
     /// shimai only, offered by a multi-copy resource: `LogExtents` may be sent.

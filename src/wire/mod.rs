@@ -25,6 +25,7 @@ mod handshake;
 mod hash;
 mod introduction;
 pub mod packet;
+pub(crate) mod progress;
 mod reader;
 pub(crate) mod resync_message;
 mod volume_facts;

@@ -247,6 +247,8 @@ pub struct GrantView {
     /// True if a slot merge was committed under this grant. The Primary may then clear bits for copies that it has not
     /// compared.
     pub may_clear_uncompared: bool,
+    /// True if this node must find out whether it reaches enough copies to serve, because a Primary was cut off from them.
+    pub asks_for_reach: bool,
 }
 
 /// Whether a node could serve from its disks. With several volumes, it is that of the worst.
@@ -280,6 +282,56 @@ pub enum CopyState {
     Resyncing,
     /// Writes are mirrored, and the Primary has no bit for the copy.
     Synchronized,
+}
+
+/// Why a Primary continues without a copy whose node is running. The numbers are sent to the peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum CopyFault {
+    /// The disk completes no request, while those of the other copies do.
+    DiskHung = 0,
+    /// The disk is persistently much slower than those of the other copies.
+    DiskSlow = 1,
+    /// Nothing arrives on the replication link.
+    LinkSilent = 2,
+    /// The replication link carries pings, but no data.
+    LinkStalled = 3,
+}
+
+impl CopyFault {
+    /// Every fault.
+    pub fn all() -> impl Iterator<Item = Self> {
+        [Self::DiskHung, Self::DiskSlow, Self::LinkSilent, Self::LinkStalled].into_iter()
+    }
+
+    /// True if the link is at fault, and not the disk.
+    #[must_use]
+    pub const fn is_of_link(self) -> bool {
+        matches!(self, Self::LinkSilent | Self::LinkStalled)
+    }
+
+    /// The reason that the Primary shows for the copy.
+    #[must_use]
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::DiskHung => "its disk has stopped completing requests",
+            Self::DiskSlow => "its disk is much slower than the other copies",
+            Self::LinkSilent => "nothing arrives on its replication link",
+            Self::LinkStalled => "its replication link carries pings but no data",
+        }
+    }
+
+    /// The reason that the copy's own node shows for its connection to the Primary.
+    #[must_use]
+    pub const fn own_text(self) -> &'static str {
+        match self {
+            Self::DiskHung => "the Primary continues without this copy, whose disk has stopped completing requests",
+            Self::DiskSlow => "the Primary continues without this copy, whose disk is much slower than the others",
+            Self::LinkSilent => "the Primary continues without this copy, whose replication link keeps failing",
+            Self::LinkStalled => "the Primary continues without this copy, whose replication link carries no data",
+        }
+    }
 }
 
 /// What the Primary knows about another copy.
@@ -316,6 +368,8 @@ pub struct CopyReport {
     pub is_gate_open: bool,
     /// True if bits remain that only a slot merge lets the Primary clear.
     pub needs_slot_merge: bool,
+    /// True if the view asks for it, and this Secondary reaches enough copies to serve.
+    pub reaches_minimum: bool,
     /// The other copies of the set, by node name. Empty on a Secondary.
     pub peers: BTreeMap<String, PeerCopy>,
 }

@@ -262,6 +262,16 @@ pub enum Mutant {
     PreflushBeforeEveryRecord = 258,
     /// An automatic activity log has only `al-extents` slots.
     ActivityLogDoesNotGrow = 259,
+    /// A link that carries pings but no data is kept.
+    StalledLinkIsKept = 235,
+    /// A hung or slow disk is left behind although the other copies are no better.
+    JudgeWithoutComparison = 236,
+    /// A copy that was left behind returns without a probe.
+    ReadmitWithoutProbe = 237,
+    /// A Primary that is cut off from its copies keeps the role.
+    CutOffPrimaryKeepsRole = 238,
+    /// A node offers to take over from a cut-off Primary without reaching any copy.
+    HandOverWithoutReach = 239,
 }
 
 impl Mutant {

@@ -9,6 +9,7 @@ use crate::control::copies::VerifyStatus;
 use crate::control::split_brain::size;
 use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
 use crate::engine::{Observation, ObservedVolume};
+use crate::model::copies::CopyFault;
 use crate::model::state::{ConnectionState as C, DiskState};
 
 /// An event, and which node reports it.
@@ -128,6 +129,11 @@ impl Tracker {
                 let detail =
                     if status.peers.len() > 1 { [peer.name.as_str(), reason].join(": ") } else { reason.to_owned() };
                 changes.add(Kind::LinkLost, &status.name, &detail);
+                // The timeline keeps only the first report of a lost link, which may be the peer's. A silent peer sends none.
+                if CopyFault::all().any(|fault| fault != CopyFault::LinkSilent && fault.text() == reason) {
+                    let event = StorageEvent::new(Kind::CopyLeftBehind, changes.at, &status.name, &peer.name, reason);
+                    changes.found.push(StorageChange { event, peer: peer.name.clone(), is_left_to_peer: false });
+                }
             }
             _ => {}
         }

@@ -365,6 +365,10 @@ impl PeerLinks {
                 result = Err(format!("TLS: its certificate is not for {}", name.to_str()));
             }
         }
+        if self.pieces.is_empty() && state.is_known && result.is_ok() {
+            // The inbox holds a partial payload. On a slow link, that is the only sign of progress for seconds.
+            events.push_back(Event::Received { socket, bytes: Bytes::new() });
+        }
         let pieces = self.pieces.drain(..).filter(|bytes| state.is_known && !bytes.is_empty());
         events.extend(pieces.map(|bytes| Event::Received { socket, bytes }));
         result.err().map(|reason| FailedSocket { socket, reason })

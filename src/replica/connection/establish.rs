@@ -177,6 +177,11 @@ impl Establish {
         self.dial_at = Some(now + Duration::from_millis(wait));
     }
 
+    /// Moves the next dial forward to `at`.
+    pub(super) fn dial_by(&mut self, at: Instant) {
+        self.dial_at = self.dial_at.map(|planned| planned.min(at));
+    }
+
     pub(in crate::replica) fn on_accepted(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) {
         if self.unidentified.len() == UNIDENTIFIED_MAX {
             steps.push(Step::Close(socket));

@@ -16,9 +16,13 @@ use crate::model::state::ConnectionState;
 use crate::model::time::{Instant, earlier};
 use crate::replica::index::ReadPieceKey;
 use crate::replica::output::Output;
+use crate::replica::progress::meter::Peak;
 use crate::replica::settings::PeerSettings;
 use crate::wire::framing::{PROTOCOL_MIN, Stream};
 use crate::wire::packet::Packet;
+
+/// The automatic `ping-timeout`. It outlasts a deep queue, and delays no write: `progress` watches a link that has work.
+const AUTOMATIC_PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The signs of life on a link.
 #[derive(Debug)]
@@ -30,11 +34,25 @@ pub(super) struct Keepalive {
     /// The number of pings sent. Pings carry no number, but are acknowledged in order.
     pings: u64,
     pings_acked: u64,
+    /// The timeout of the keepalive ping, if it is automatic.
+    automatic_timeout: Option<Duration>,
+    /// The number of the ping that measures the round trip, and when it was sent.
+    timed_ping: Option<(u64, Instant)>,
+    pub(super) round_trip: Peak,
 }
 
 impl Keepalive {
     pub(super) fn new(now: Instant) -> Self {
-        Self { opened: now, last_received: now, ping_sent: None, pings: 0, pings_acked: 0 }
+        Self {
+            opened: now,
+            last_received: now,
+            ping_sent: None,
+            pings: 0,
+            pings_acked: 0,
+            automatic_timeout: None,
+            timed_ping: None,
+            round_trip: Peak::default(),
+        }
     }
 }
 
@@ -50,15 +68,28 @@ impl Link {
 
     /// Sends a keepalive ping and starts its timeout.
     pub(in crate::replica) fn ping(&mut self, out: &mut Output) {
+        let timeout = AUTOMATIC_PING_TIMEOUT + 3 * self.keepalive.round_trip.at(out.now);
+        self.keepalive.automatic_timeout = (out.automatic.ping && self.has_progress()).then_some(timeout);
         self.keepalive.ping_sent = Some(out.now);
-        self.numbered_ping(out);
+        let number = self.numbered_ping(out);
+        self.keepalive.timed_ping.get_or_insert((number, out.now));
     }
 
-    pub(in crate::replica) fn on_ping_ack(&mut self) {
+    /// Sends a ping that measures the round trip, unless one is on its way.
+    pub(super) fn measure_round_trip(&mut self, out: &mut Output) {
+        if self.keepalive.timed_ping.is_none() {
+            self.keepalive.timed_ping = Some((self.numbered_ping(out), out.now));
+        }
+    }
+
+    pub(in crate::replica) fn on_ping_ack(&mut self, now: Instant) {
         let keepalive = &mut self.keepalive;
         keepalive.ping_sent = None;
         // An unsolicited PingAck does not count.
         keepalive.pings_acked = keepalive.pings.min(keepalive.pings_acked + 1);
+        if let Some((_, sent)) = keepalive.timed_ping.take_if(|(number, _)| *number <= keepalive.pings_acked) {
+            keepalive.round_trip.add(now, now.since(sent));
+        }
     }
 
     /// The number of the last acknowledged ping.
@@ -85,10 +116,10 @@ impl Link {
         self.keepalive.opened + 4 * settings.ping_timeout + Duration::from_secs(2)
     }
 
-    fn ping_deadline(&self, settings: &PeerSettings) -> Instant {
+    pub(in crate::replica) fn ping_deadline(&self, settings: &PeerSettings) -> Instant {
         let keepalive = &self.keepalive;
         match keepalive.ping_sent {
-            Some(sent) => sent + settings.ping_timeout,
+            Some(sent) => sent + keepalive.automatic_timeout.unwrap_or(settings.ping_timeout),
             // No pings are sent before the version is negotiated. The handshake has its own deadline.
             None if self.version < PROTOCOL_MIN => {
                 keepalive.opened + settings.ping_interval + Duration::from_secs(3600)
@@ -152,7 +183,16 @@ impl Link {
         if self.deferred_deadline(settings).is_some_and(|at| at <= now) {
             return timeout("Timed out waiting for missing ack packets; disconnecting");
         }
-        if self.ping_deadline(settings) <= now {
+        self.on_ping_timer(out, settings)
+    }
+
+    /// Sends a ping if one is due, and fails if the last one has timed out.
+    pub(in crate::replica) fn on_ping_timer(
+        &mut self,
+        out: &mut Output,
+        settings: &PeerSettings,
+    ) -> Result<(), Failure> {
+        if self.ping_deadline(settings) <= out.now {
             match self.keepalive.ping_sent {
                 Some(sent) if self.keepalive.last_received < sent => {
                     let reason = "PingAck did not arrive in time.";

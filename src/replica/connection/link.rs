@@ -6,7 +6,8 @@ use super::Failure;
 use super::establish::Pair;
 use super::keepalive::Keepalive;
 use super::reader::DeferredWrite;
-use super::sender::SendQueue;
+use super::sender::{INITIAL_PACKET_BYTES, SendQueue};
+use super::traffic::Traffic;
 use crate::model::ids::SocketId;
 use crate::model::member::Incarnation;
 use crate::model::state::ConnectionState;
@@ -44,6 +45,7 @@ pub(in crate::replica) struct Link {
     pub(super) incarnation: Option<Incarnation>,
     pub(super) keepalive: Keepalive,
     pub(super) queue: SendQueue,
+    pub(super) traffic: Traffic,
     /// True while the data stream is not read.
     pub(super) is_throttled: bool,
     /// The read pieces requested from the peer, with the time of each request.
@@ -57,7 +59,9 @@ pub(in crate::replica) struct Link {
 
 impl Link {
     pub(super) fn new(now: Instant, pair: Pair) -> Self {
+        let initial_bytes = if pair.data_accepted { INITIAL_PACKET_BYTES } else { 0 };
         Self {
+            traffic: Traffic::new(initial_bytes + pair.data_reader.buffered() as u64),
             data: pair.data,
             meta: pair.meta,
             data_reader: pair.data_reader,

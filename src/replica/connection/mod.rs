@@ -13,7 +13,7 @@
 //! `state` holds the state, and `sockets` its life cycle. `establish` pairs two sockets into a `link`. `handshake`,
 //! `sizes`, `sync_parameters` and `nbd_port` exchange the parameters, and `digests` holds the hash functions. `sender`
 //! queues packets, `reader` decodes and throttles them, and `keepalive` has the timeouts. `rejoin` tracks a deliberate
-//! reconnect.
+//! reconnect. `traffic` counts what arrives, for the progress checks.
 
 pub(crate) mod digests;
 pub(super) mod establish;
@@ -28,6 +28,7 @@ pub(super) mod sizes;
 mod sockets;
 pub(super) mod state;
 pub(super) mod sync_parameters;
+mod traffic;
 
 use std::time::Duration;
 

@@ -79,6 +79,7 @@ impl Link {
     #[inline]
     pub(in crate::replica) fn on_received(&mut self, now: Instant, stream: Stream, bytes: Bytes) {
         self.keepalive.last_received = now;
+        self.traffic.on_received(stream, bytes.len());
         if stream == Stream::Data { self.data_reader.push(bytes) } else { self.meta_reader.push(bytes) }
     }
 
@@ -107,10 +108,12 @@ impl Link {
     /// Decodes the extension packet whose body the data stream's reader has just retained. It is dropped if it was not
     /// negotiated, or if its volume is not configured.
     pub(in crate::replica) fn take_extension(&mut self, is_volume_known: bool) -> Result<Option<Extension>, Failure> {
-        let Some(body) = self.data_reader.take_extension().filter(|_| self.has_extension() && is_volume_known) else {
+        let Some(body) = self.data_reader.take_extension().filter(|_| self.has_extension()) else {
             return Ok(None);
         };
         match Extension::decode(body) {
+            message @ Some(Extension::Progress(_)) => Ok(message.filter(|_| self.has_progress())),
+            _ if !is_volume_known => Ok(None),
             Some(Extension::Repair(..)) if self.reply_bytes() > UNSENT_REPLY_BYTES_MAX => {
                 Err(Failure::protocol_error("the peer sends repair requests and does not read the replies"))
             }

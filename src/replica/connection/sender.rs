@@ -17,13 +17,13 @@ use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, Packet};
 
 /// The size of the "initial data" packet: one header in the oldest format.
-const INITIAL_PACKET_BYTES: u64 = 8;
+pub(super) const INITIAL_PACKET_BYTES: u64 = 8;
 
 /// The bytes queued on a link's sockets, and how many of them the sockets have accepted.
 #[derive(Debug)]
 pub(super) struct SendQueue {
     /// Total bytes queued on the data socket. `data_sent` counts those that it has accepted.
-    data_queued: u64,
+    pub(super) data_queued: u64,
     data_sent: u64,
     /// Total bytes queued on the meta socket. `meta_sent` counts those that it has accepted.
     meta_queued: u64,

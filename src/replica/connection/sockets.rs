@@ -10,11 +10,15 @@ use super::state::{Connection, Sockets};
 use crate::model::ids::SocketId;
 use crate::model::time::Instant;
 use crate::replica::action::{Action, Closing};
-use crate::replica::index::PeerIndex;
+use crate::replica::index::{PeerIndex, WriteKey};
 use crate::replica::output::Output;
 use crate::replica::random::Random;
 use crate::replica::settings::PeerSettings;
 use crate::wire::packet::ResolutionField;
+
+/// For how long after the loss of a link with automatic timeouts a failed dial is repeated early, and after which pause.
+const EARLY_REDIAL_PERIOD: Duration = Duration::from_secs(30);
+const EARLY_REDIAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// What the resource needs to know about a link that has been closed.
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +60,7 @@ impl Connection {
     pub(in crate::replica) fn attempt_deadline(&self) -> Option<Instant> {
         match &self.sockets {
             Sockets::Establishing(establish) => establish.next_deadline(),
-            Sockets::Off | Sockets::Linked(_) => None,
+            Sockets::Off | Sockets::Linked(_) | Sockets::Parked(_) => None,
         }
     }
 
@@ -97,6 +101,15 @@ impl Connection {
         establish.on_dial_failed(now, jitter);
     }
 
+    /// Dials before `connect-int` has passed, if the link was lost recently. Short timeouts end links that return soon.
+    pub(in crate::replica) fn redial_early(&mut self, now: Instant) {
+        if let Sockets::Establishing(establish) = &mut self.sockets
+            && self.last_seen.is_some_and(|seen| now.since(seen) < EARLY_REDIAL_PERIOD)
+        {
+            establish.dial_by(now + EARLY_REDIAL_PAUSE);
+        }
+    }
+
     /// Handles bytes that may belong to a socket of the connection attempt.
     pub(in crate::replica) fn on_attempt_received(
         &mut self,
@@ -124,7 +137,26 @@ impl Connection {
         let Sockets::Establishing(establish) = std::mem::take(&mut self.sockets) else { unreachable!("seen above") };
         let pair = perform(out, peer, |_, steps| establish.finish(steps));
         self.sockets = Sockets::Linked(Box::new(Link::new(out.now, pair)));
-        (self.reason, self.last_refusal, self.last_loss) = (None, None, None);
+        let reason = self.probation.fault().map(|fault| fault.text().to_owned());
+        (self.reason, self.last_refusal, self.last_loss) = (reason, None, None);
+    }
+
+    /// Removes the link without closing its sockets, for [`Self::park`].
+    pub(in crate::replica) fn take_link(&mut self) -> Option<Box<Link>> {
+        self.link()?;
+        if let Sockets::Linked(link) = std::mem::take(&mut self.sockets) { Some(link) } else { None }
+    }
+
+    /// Keeps a link for pings and probes only.
+    pub(in crate::replica) fn park(&mut self, link: Box<Link>, reason: &str) {
+        self.sockets = Sockets::Parked(link);
+        self.record_loss(reason);
+    }
+
+    /// See [`Link::on_sent`]. A parked link only counts the bytes.
+    #[inline]
+    pub(in crate::replica) fn on_sent(&mut self, now: Instant, socket: SocketId, total: u64) -> Option<Vec<WriteKey>> {
+        self.any_link_mut()?.on_sent(now, socket, total).filter(|_| self.link().is_some())
     }
 
     /// Closes the sockets of the link or of the connection attempt. Returns `None` if there was no link.
@@ -133,6 +165,10 @@ impl Connection {
             Sockets::Off => None,
             Sockets::Establishing(establish) => {
                 perform(out, peer, |_, steps| establish.abandon(steps));
+                None
+            }
+            Sockets::Parked(link) => {
+                out.actions.extend([link.data, link.meta].map(|socket| Action::Close { socket, how: Closing::AtOnce }));
                 None
             }
             Sockets::Linked(link) => {

@@ -5,6 +5,8 @@ use super::link::Link;
 use super::nbd_port::NbdPort;
 use super::rejoin::Rejoin;
 use crate::model::time::Instant;
+use crate::replica::progress::ProgressState;
+use crate::replica::progress::probation::Probation;
 use crate::replica::settings::ResyncSettings;
 use crate::wire::packet::Sizes;
 
@@ -14,6 +16,7 @@ pub(in crate::replica) struct SharedConnectionState {
     /// Set after this Primary has disconnected from a peer with the data, and expects to reconnect soon.
     pub(super) rejoin: Option<Rejoin>,
     pub(super) nbd_port: NbdPort,
+    pub(in crate::replica) progress: ProgressState,
 }
 
 /// The sockets to a peer.
@@ -26,6 +29,8 @@ pub(super) enum Sockets {
     Establishing(Box<Establish>),
     /// Both sockets are up.
     Linked(Box<Link>),
+    /// Both sockets are up, and carry only pings and probes.
+    Parked(Box<Link>),
 }
 
 /// The connection to a peer, and how the earlier connections and attempts ended.
@@ -42,6 +47,7 @@ pub(in crate::replica) struct Connection {
     pub(super) last_seen: Option<Instant>,
     /// True if either node has changed an option that the handshake compares, and no handshake has succeeded since.
     pub(super) has_new_options: bool,
+    pub(in crate::replica) probation: Probation,
 }
 
 impl Connection {
@@ -49,7 +55,7 @@ impl Connection {
     pub(in crate::replica) fn link(&self) -> Option<&Link> {
         match &self.sockets {
             Sockets::Linked(link) => Some(link),
-            Sockets::Off | Sockets::Establishing(_) => None,
+            Sockets::Off | Sockets::Establishing(_) | Sockets::Parked(_) => None,
         }
     }
 
@@ -57,8 +63,27 @@ impl Connection {
     pub(in crate::replica) fn link_mut(&mut self) -> Option<&mut Link> {
         match &mut self.sockets {
             Sockets::Linked(link) => Some(link),
-            Sockets::Off | Sockets::Establishing(_) => None,
+            Sockets::Off | Sockets::Establishing(_) | Sockets::Parked(_) => None,
         }
+    }
+
+    pub(in crate::replica) fn parked(&self) -> Option<&Link> {
+        if let Sockets::Parked(link) = &self.sockets { Some(link) } else { None }
+    }
+
+    pub(in crate::replica) fn parked_mut(&mut self) -> Option<&mut Link> {
+        if let Sockets::Parked(link) = &mut self.sockets { Some(link) } else { None }
+    }
+
+    /// The link, even if it is parked.
+    pub(in crate::replica) fn any_link_mut(&mut self) -> Option<&mut Link> {
+        if let Sockets::Linked(link) | Sockets::Parked(link) = &mut self.sockets { Some(link) } else { None }
+    }
+
+    /// True if the peer is connected, and takes part in the progress checks.
+    #[inline]
+    pub(in crate::replica) fn has_progress_checks(&self) -> bool {
+        self.link().is_some_and(Link::has_progress)
     }
 
     /// True if this node is neither connected nor trying to connect.
@@ -83,12 +108,15 @@ impl Connection {
 
     /// Records why the connection ended.
     pub(in crate::replica) fn record_loss(&mut self, reason: &str) {
+        // The handshakes that fail during a probation are only a consequence of its fault.
+        let reason = self.probation.fault().map_or(reason, |fault| fault.text());
         (self.reason, self.last_loss) = (Some(reason.to_owned()), Some(reason.to_owned()));
     }
 
     /// Forgets why the last connection ended, because the operator connects again.
     pub(in crate::replica) fn forget_loss(&mut self) {
         (self.reason, self.last_loss) = (None, None);
+        self.probation = Probation::default();
     }
 
     /// Records why a remote end was refused before it had authenticated.

@@ -50,6 +50,8 @@ pub(in crate::replica) enum Pending {
     LocalWrite(WriteKey),
     LocalFlush(VolumeIndex, FlushKey),
     LocalRead(ReadPieceKey),
+    /// The flush with which a probe times the disk.
+    ProbeFlush(VolumeIndex),
     PeerWrite(PeerWriteKey),
     /// The flush at the end of one of the peer's epochs: volume, peer.
     EpochFlush(VolumeIndex, PeerIndex),

@@ -21,6 +21,9 @@ impl Resource {
     pub(in crate::replica) fn on_dial_failed(&mut self, peer: PeerIndex, reason: &str) {
         let state = &mut self.peers[peer];
         state.connection.on_dial_failed(self.out.now, &mut self.random, &state.settings, reason);
+        if self.out.automatic.ping {
+            state.connection.redial_early(self.out.now);
+        }
         self.link_if_ready(peer);
     }
 
@@ -43,6 +46,8 @@ impl Resource {
             }
             if connection.is_off() {
                 self.on_resolution_received(peer, socket, &bytes);
+            } else if connection.parked().is_some() {
+                self.on_parked_received(peer, socket, &bytes);
             } else {
                 connection.on_attempt_received(&mut self.out, peer, socket, bytes.clone());
                 self.link_if_ready(peer);
@@ -73,7 +78,7 @@ impl Resource {
     pub(in crate::replica) fn on_sent(&mut self, socket: SocketId, total: u64) {
         let now = self.out.now;
         let mut peers = self.peers.indices();
-        let sent = |peer: PeerIndex| Some((peer, self.peers[peer].link_mut()?.on_sent(now, socket, total)?));
+        let sent = |peer: PeerIndex| Some((peer, self.peers[peer].connection.on_sent(now, socket, total)?));
         let Some((peer, writes)) = peers.find_map(sent) else { return };
         for write in writes {
             if self.requests.writes.contains(write) {
@@ -92,6 +97,9 @@ impl Resource {
             let state = &mut self.peers[peer];
             if let Some(failure) = state.link().and_then(|link| link.on_closed(socket, reason)) {
                 return self.fail_link(peer, failure);
+            }
+            if state.connection.parked().is_some_and(|link| link.on_closed(socket, reason).is_some()) {
+                return self.unpark(peer);
             }
             state.split_brain.on_closed(&mut self.out, peer, socket);
             state.connection.on_attempt_closed(&mut self.out, peer, socket);
@@ -147,6 +155,9 @@ impl Resource {
         if state.connection.is_off() {
             return state.split_brain.resolution_deadline();
         }
+        if let Some(link) = state.connection.parked() {
+            return Some(link.ping_deadline(&state.settings));
+        }
         let Some(link) = state.link() else { return state.connection.attempt_deadline() };
         let of_volume = |volume: VolumeIndex| {
             let at = &state.volumes[volume];
@@ -165,7 +176,7 @@ impl Resource {
     }
 
     /// The start of the oldest wait of an application write for the peer, if `ko-count` limits it.
-    fn oldest_wait(&self, peer: PeerIndex) -> Option<Instant> {
+    pub(super) fn oldest_wait(&self, peer: PeerIndex) -> Option<Instant> {
         if self.peers[peer].settings.ko_count == 0 {
             return None;
         }
@@ -193,6 +204,10 @@ impl Resource {
         let state = &mut self.peers[peer];
         if state.connection.is_off() {
             state.split_brain.on_timer(&mut self.out, peer, &state.settings.name);
+        } else if let Some(link) = state.connection.parked_mut() {
+            if link.on_ping_timer(&mut self.out, &state.settings).is_err() {
+                self.unpark(peer);
+            }
         } else if state.connection.is_establishing() {
             state.connection.on_attempt_timer(&mut self.out, peer);
             self.link_if_ready(peer);

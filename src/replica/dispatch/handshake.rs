@@ -22,6 +22,7 @@ impl Resource {
         let rules =
             if self.is_multi_copy() { Features::MULTI_COPY.with(Features::LOG_EXTENTS) } else { Features::NONE };
         let rules = if self.out.automatic.size { rules.with(Features::ZEROED_GROWTH) } else { rules };
+        let rules = if self.checks_progress() { rules.with(Features::PROGRESS) } else { rules };
         ConnectionFeatures { features: own.features.with(rules), ..own }
     }
 
@@ -37,6 +38,9 @@ impl Resource {
 
     /// Handles a data stream packet that arrives before the link is up.
     pub(super) fn on_handshake_packet(&mut self, peer: PeerIndex, packet: Packet) {
+        if self.park_if_requested(peer, &packet) {
+            return;
+        }
         let (own_features, volumes) = (self.own_features(peer), self.volumes.len());
         let state = &mut self.peers[peer];
         let Some(link) = state.connection.link_mut() else { return };
@@ -65,6 +69,9 @@ impl Resource {
     /// Sends the connection options, then every volume's parameters, sizes, UUIDs and state, without waiting for
     /// replies.
     fn send_configuration(&mut self, peer: PeerIndex) {
+        if self.park_if_on_probation(peer) {
+            return;
+        }
         if self.is_multi_copy() && !self.has_multi_copy_link(peer) {
             let reason = "the peer runs kernel DRBD, an older shimai, or a configuration with two hosts; upgrade it, and give all \
                  nodes the same configuration";

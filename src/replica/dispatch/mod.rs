@@ -31,6 +31,8 @@ mod disk;
 mod handshake;
 mod lease;
 mod packet;
+mod parked;
+mod progress;
 mod receiver;
 mod resync;
 mod resync_pacing;

@@ -185,8 +185,11 @@ impl Resource {
     fn on_extension(&mut self, peer: PeerIndex, number: VolumeNumber) {
         let volume = self.volume_of(number);
         let Some(link) = self.peers[peer].link_mut() else { return };
-        match link.take_extension(volume.is_some()).map(|message| volume.zip(message)) {
+        // Only a message about the connection is returned for an unknown volume.
+        let index = volume.unwrap_or(VolumeIndex::FIRST);
+        match link.take_extension(volume.is_some()).map(|message| Some((index, message?))) {
             Ok(None) => {}
+            Ok(Some((_, Extension::Progress(message)))) => self.on_progress_message(peer, message),
             Ok(Some((volume, Extension::Copy(message)))) => self.on_copy_message(volume, peer, message),
             Ok(Some((_, Extension::Record(_) | Extension::Repair(..)))) if self.is_multi_copy() => {
                 self.refuse_packet(peer, &Packet::Ignored(EXTENSION))
@@ -201,7 +204,7 @@ impl Resource {
 
     fn on_ping_ack(&mut self, peer: PeerIndex) {
         if let Some(link) = self.peers[peer].link_mut() {
-            link.on_ping_ack();
+            link.on_ping_ack(self.out.now);
         }
         self.on_ping_ack_for_resync(peer);
         self.on_ping_ack_for_verify(peer);

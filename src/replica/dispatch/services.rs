@@ -92,7 +92,9 @@ impl Resource {
     }
 
     pub(in crate::replica) fn on_disk(&mut self, ticket: Ticket, result: Result<Bytes, DiskError>) {
-        let pending = self.pending.remove(ticket).pending;
+        let ticketed = self.pending.remove(ticket);
+        self.time_disk_operation(&ticketed);
+        let pending = ticketed.pending;
         let volume = self.volume_of_pending(&pending);
         if matches!(pending, Pending::Abandoned(_)) && self.volumes[volume].backing.has_abandoned_requests() {
             return self.with_backing(volume, |backing, cx| backing.on_abandoned_request_ended(cx));
@@ -100,6 +102,7 @@ impl Resource {
         self.volumes[volume].backing.stall.on_completion(self.out.now);
         self.local_disk(volume).complete(result.is_err());
         self.complete_disk_operation(pending, result);
+        self.settle_own_probe();
         self.release_if_drained(volume);
     }
 
@@ -117,6 +120,7 @@ impl Resource {
             }
             Pending::LocalWrite(write) => self.on_local_write(write, done),
             Pending::LocalFlush(volume, flush) => self.on_local_flush(volume, flush, done),
+            Pending::ProbeFlush(volume) => self.on_probe_flushed(volume, done),
             Pending::LocalRead(key) => self.on_local_read(key, result),
             Pending::PeerWrite(write) => self.on_peer_written(write, done),
             Pending::EpochFlush(volume, peer) => self.on_epoch_flushed(volume, peer, done),
@@ -153,6 +157,7 @@ impl Resource {
             | Pending::CleanClose(volume)
             | Pending::Move(volume)
             | Pending::LocalFlush(volume, _)
+            | Pending::ProbeFlush(volume)
             | Pending::EpochFlush(volume, _)
             | Pending::Abandoned(volume)
             | Pending::LockedRead(volume, _)

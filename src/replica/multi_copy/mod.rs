@@ -12,6 +12,7 @@
 //! | `link`, `messages`, `exchange` | `Status`, the packets that each side accepts, and bitmap transfers |
 //! | `primary`, `copy` | The two sides of a session |
 //! | `writes`, `received`, `gate` | Pending writes on the Primary and on a copy, and the reply gate |
+//! | `reach` | The minimum, and whether a Secondary would reach it |
 //! | `clear_bits` | Clearing the bits that the copies keep for each other |
 //! | `role`, `commands`, `disk`, `metadata` | Promotion, admin commands, the local disk, and the order of metadata writes |
 //! | `diskless`, `remote_reads` | A Primary that reads another node's copy |
@@ -42,6 +43,7 @@ mod messages;
 mod metadata;
 mod peers;
 mod primary;
+mod reach;
 mod received;
 mod remote_reads;
 mod repair;
@@ -116,6 +118,7 @@ impl Resource {
         self.out.now = now;
         std::mem::swap(&mut self.out.actions, actions);
         let result = call(self);
+        self.wake_progress();
         self.note_copy_change();
         self.settle();
         std::mem::swap(&mut self.out.actions, actions);

@@ -49,6 +49,7 @@ impl Resource {
         };
         report.view_number = view.number;
         report.disk = self.disk_fitness();
+        report.reaches_minimum = self.reaches_minimum();
         report.stored_number = lowest_number(self.volumes.indices().map(stored));
         let Some(period) = &self.copies.period else { return report };
         report.primary_epoch = Some(period.epoch);

@@ -5,7 +5,7 @@ use super::members::{names_of, node_id_of};
 use super::primary::{Obstacle, Readiness};
 use super::role::Source;
 use crate::control::copies::{CopyDetail, CopyStatus};
-use crate::model::copies::{CopyHost, CopyState, DiskFitness, GrantView};
+use crate::model::copies::{CopyFault, CopyHost, CopyState, DiskFitness, GrantView};
 use crate::model::ids::NodeId;
 use crate::model::state::{DiskState, Role};
 use crate::model::time::Instant;
@@ -108,7 +108,16 @@ impl Resource {
         };
         let lag_ms = lag.map(|lag| lag.as_millis() as u64);
         let is_resyncing = reason == Some(RESYNCING);
-        CopyDetail { marked_kib, is_resyncing, is_synchronized, lag_ms, reason: reason.map(str::to_owned), ..detail }
+        let fault = self.peer_of(node).and_then(|peer| self.peers[peer].connection.probation.fault());
+        CopyDetail {
+            marked_kib,
+            fault,
+            is_resyncing,
+            is_synchronized,
+            lag_ms,
+            reason: reason.map(str::to_owned),
+            ..detail
+        }
     }
 
     /// `None` while there is no Primary to be synchronized with.
@@ -138,7 +147,13 @@ impl Resource {
         match self.copy_state(peer) {
             CopyState::Synchronized => None,
             _ if self.copies.members.offline.contains(self.node_of(peer)) => Some(OFFLINE),
-            CopyState::Disconnected => Some("it is not connected to the Primary"),
+            CopyState::Disconnected => Some(
+                self.peers[peer]
+                    .connection
+                    .probation
+                    .fault()
+                    .map_or("it is not connected to the Primary", CopyFault::text),
+            ),
             CopyState::Unusable => self.volumes.indices().find_map(obstacle).map(Obstacle::text),
             CopyState::Resyncing => Some(RESYNCING),
             _ => Some("its resync has not begun"),

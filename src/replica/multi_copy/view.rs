@@ -36,6 +36,9 @@ impl Resource {
         }
         self.close_superseded_sessions();
         self.connect_members();
+        if self.is_asked_for_reach() && self.checks_progress() {
+            self.probe_copies();
+        }
     }
 
     /// The epoch of the grant under which this node may be Primary, according to the view.

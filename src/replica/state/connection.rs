@@ -22,6 +22,9 @@ impl Resource {
     pub(in crate::replica) fn start_connecting(&mut self, peer: PeerIndex, pause: Duration) {
         self.stop_listening(peer);
         let state = &mut self.peers[peer];
+        if state.connection.parked().is_some() {
+            state.connection.close(&mut self.out, peer, Closing::AtOnce);
+        }
         state.connection.connect(self.out.now, &mut self.random, &state.settings, pause);
         self.set_connection(peer, ConnectionState::Unconnected);
         self.set_connection(peer, ConnectionState::WfConnection);
@@ -114,7 +117,12 @@ impl Resource {
             return;
         }
         let name = self.peers[peer].settings.name.clone();
-        let level = if state == ConnectionState::TearDown { LogLevel::Info } else { LogLevel::Warn };
+        let level = match state {
+            ConnectionState::TearDown => LogLevel::Info,
+            // A peer whose disk hangs fails every handshake.
+            _ if self.peers[peer].connection.probation.fault().is_some() => LogLevel::Debug,
+            _ => LogLevel::Warn,
+        };
         self.log(level, format!("connection to {name}: {reason}"));
         self.end_link(peer, state);
         self.peers[peer].connection.record_loss(reason);
@@ -128,6 +136,7 @@ impl Resource {
         let name = self.peers[peer].settings.name.clone();
         self.log(LogLevel::Error, format!("connection to {name}: {reason}"));
         self.close_link(peer, ConnectionState::Disconnecting, Closing::Lingering);
+        self.peers[peer].connection.forget_loss();
         self.peers[peer].connection.record_loss(reason);
     }
 
@@ -200,6 +209,14 @@ impl Resource {
         if state == ConnectionState::Disconnecting {
             self.set_connection(peer, ConnectionState::StandAlone);
         }
+    }
+
+    /// Changes the states as if the link that the caller has taken had failed in its handshake.
+    pub(in crate::replica) fn abandon_handshake(&mut self, peer: PeerIndex) {
+        self.set_connection(peer, ConnectionState::NetworkFailure);
+        self.on_link_ended(peer, true, None);
+        self.set_connection(peer, ConnectionState::Unconnected);
+        self.set_connection(peer, ConnectionState::WfConnection);
     }
 
     /// Abandons all work in flight on an ended link, after the new state and any I/O freeze are in effect. `incarnation` is

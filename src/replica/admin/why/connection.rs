@@ -2,10 +2,14 @@
 
 use super::{Explanation, explanation};
 use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus};
+use crate::model::copies::CopyFault;
 use crate::model::state::ConnectionState;
 
 /// Explains the connection to a peer if it is not established.
 pub(super) fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation> {
+    if let Some(found) = left_behind(status, peer) {
+        return Some(found);
+    }
     let (name, other) = (&status.name, &peer.name);
     let because = peer.reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
     if peer.connection != ConnectionState::StandAlone
@@ -56,6 +60,24 @@ pub(super) fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<E
         )),
         _ => None,
     }
+}
+
+/// Explains a connection that the Primary has closed because of a hung or slow copy, on either node.
+fn left_behind(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation> {
+    let is_connecting = peer.connection != ConnectionState::StandAlone && peer.connection < ConnectionState::Connected;
+    let reason = peer.reason.as_deref().filter(|_| is_connecting)?;
+    let fault = CopyFault::all().find(|fault| [fault.text(), fault.own_text()].contains(&reason))?;
+    let (node, cause) = (if reason == fault.text() { &peer.name } else { &status.node_name }, fault.text());
+    let rule = match fault {
+        CopyFault::LinkSilent => {
+            "the copy returns by itself when its link works; check that node, the network and the firewalls"
+        }
+        CopyFault::LinkStalled => {
+            "the copy returns by itself when its link carries large packets; check the MTU along the path"
+        }
+        _ => "the copy returns by itself when its disk passes a test write; check the disk and the kernel log there",
+    };
+    Some(explanation(format!("the copy on {node} is left behind: {cause}"), rule, None))
 }
 
 /// The numbers of the volumes that the peer has not announced although others are connected.

@@ -73,6 +73,8 @@ pub enum StorageKind {
     SnapshotStored,
     /// A node no longer has its part of a snapshot. The detail is the snapshot's name.
     SnapshotLost,
+    /// The Primary continues without a copy whose disk or link is hung or slow.
+    CopyLeftBehind,
     /// An event that a later release reports.
     #[serde(other)]
     Unknown,
@@ -99,7 +101,7 @@ const fn kind_info(
 }
 
 #[rustfmt::skip]
-const KIND_INFO: [KindInfo; 29] = {
+const KIND_INFO: [KindInfo; 30] = {
     use {EventKind::{Failed, Started, Stopped}, StorageKind as S};
     [
         kind_info(S::DiskFailed, "disk-failed", Failed, "disk", "disk of {services} failed on {node}: {detail}"),
@@ -131,6 +133,7 @@ const KIND_INFO: [KindInfo; 29] = {
         kind_info(S::RolledBack, "rolled-back", Stopped, "rollback", "volume {services} rolled back to snapshot {detail}"),
         kind_info(S::BackupFinished, "backup-finished", Stopped, "backup", "backup of {services} finished on {node}: {detail}"),
         kind_info(S::BackupFailed, "backup-failed", Failed, "backup", "backup of {services} failed on {node}: {detail}"),
+        kind_info(S::CopyLeftBehind, "copy-left-behind", Failed, "copy", "copy of {services} on {node} left behind: {detail}"),
     ]
 };
 
@@ -323,7 +326,8 @@ snapshot D of R stored on N
 snapshot D of R lost on N
 volume R rolled back to snapshot D
 backup of R finished on N: D
-backup of R failed on N: D";
+backup of R failed on N: D
+copy of R on N left behind: D";
         assert_eq!(lines.join("\n"), expected);
         for (event, kind) in state.timeline.after(0).zip(all) {
             assert!(event.json().ends_with(&format!(r#""storage":"{}"}}"#, kind.name())), "{}", event.json());
