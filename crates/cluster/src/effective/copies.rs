@@ -3,11 +3,12 @@
 //! As with two copies, only the in-sync set can be promoted, and a node that has not restarted is preferred. A diskless
 //! host can be promoted beside such a node. A leaving host, or one outside the site that should serve, is promoted
 //! last. That moves the role, but leaves it in place if a constraint keeps it from every better host.
+//! The same holds for a host that is cut off from the copies (`grants::hand_over`).
 
 use super::{OUT_OF_SYNC_SCORE, PROMOTED_LAST, VETO_ATTRIBUTE, diskless_attribute, promotion_limit_attribute};
 use crate::commands::draft;
 use crate::configuration::Configuration;
-use crate::grants::{CopyRecord, Record};
+use crate::grants::{CopyRecord, Reach, Record};
 use crate::history::SHUTDOWN_ATTRIBUTE;
 use crate::scheduler::is_true;
 use crate::score::Score;
@@ -29,6 +30,7 @@ const DISKLESS_NOTE: &str = "it has no copy, and can serve from those in its sit
 const NO_SOURCE_NOTE: &str = "it has no copy, and reaches no up-to-date one in its site";
 const ASYNCHRONOUS_NOTE: &str = "its copy is asynchronous (to change the site: shimai volume move-site)";
 const OTHER_SITE_NOTE: &str = "the volume is moving to another site";
+const CUT_OFF_NOTE: &str = "its replication links reach fewer copies than writes need";
 const LEAVING_NOTE: &str = "the node is being removed from the volume";
 pub(crate) const NO_HOST_NOTE: &str = "the node is not a host of the volume";
 pub(crate) const TOO_FEW_COPIES_NOTE: &str = "its site has fewer online copies than writes need";
@@ -59,6 +61,7 @@ struct Volume<'a> {
     status: &'a Status,
     service: &'a str,
     barred_attribute: String,
+    reach_attribute: String,
     record: &'a Record,
     copies: &'a CopyRecord,
 }
@@ -66,12 +69,12 @@ struct Volume<'a> {
 /// Sets the promotion scores of `service` in `status`, which also says which nodes are online and which have no usable disk.
 /// Returns false, and changes nothing, unless `resource` has a multi-copy record.
 pub(crate) fn set_scores(state: &ClusterState, status: &mut Status, service: &str, resource: &str) -> bool {
-    let Some((record, copies)) = state.grants.record(resource).zip(state.grants.copies(resource)) else { return false };
+    let Some(volume) = Volume::new(state, status, service, resource) else { return false };
+    let record = volume.record;
     if record.counted.is_empty() {
         // Without any score, `why` treats the volume as new and names `primary --force`.
         return true;
     }
-    let volume = Volume { state, status, service, barred_attribute: diskless_attribute(resource), record, copies };
     let best = record.counted.keys().filter(|node| volume.can_take_over(node)).map(|node| volume.rank(node)).max();
     let verdicts: Vec<Verdict> = status.nodes.keys().map(|node| volume.verdict(node, best)).collect();
     for (node, Verdict { score, note, is_last }) in status.nodes.values_mut().zip(verdicts) {
@@ -85,18 +88,76 @@ pub(crate) fn set_scores(state: &ClusterState, status: &mut Status, service: &st
     true
 }
 
-impl Volume<'_> {
+/// True if the scheduler manages `resource`, and may promote a member that is ready to succeed its cut-off holder.
+pub(crate) fn has_ready_successor(state: &ClusterState, resource: &str) -> bool {
+    let Some(configuration) = state.configuration() else { return false };
+    let Some((service, _)) = super::granted_volumes(configuration).into_iter().find(|(_, it)| it == resource) else {
+        return false;
+    };
+    let holder = state.grants.record(resource).and_then(|record| record.holder.as_ref());
+    if !holder.is_some_and(|holder| is_managed_on(configuration, &service, &holder.node)) {
+        return false;
+    }
+    Volume::new(state, &state.status, &service, resource).is_some_and(|volume| {
+        let is_ready = |node: &String| volume.reach(node) == Some(Reach::Ready(volume.record.epoch));
+        volume.record.counted.keys().any(|node| is_ready(node) && volume.can_take_over(node))
+    })
+}
+
+/// False if the service is unmanaged, or it, the node or the cluster is in maintenance.
+fn is_managed_on(configuration: &Configuration, service: &str, node: &str) -> bool {
+    let services = [draft::find(&configuration.services, service), draft::root(&configuration.services, service)];
+    let mut metas = services.into_iter().flatten().map(|it| &it.meta).chain([&configuration.defaults]);
+    let maintenance =
+        configuration.nodes.iter().find(|it| it.name == node).and_then(|it| it.attributes.get("maintenance"));
+    !configuration.options.is_maintained
+        && maintenance.is_none_or(|value| !is_true(value))
+        && metas.all(|meta| meta.is_managed != Some(false) && meta.is_maintained != Some(true))
+}
+
+impl<'a> Volume<'a> {
+    /// `None` unless `resource` has a multi-copy record.
+    fn new(state: &'a ClusterState, status: &'a Status, service: &'a str, resource: &str) -> Option<Self> {
+        let (record, copies) = state.grants.record(resource).zip(state.grants.copies(resource))?;
+        let (barred_attribute, reach_attribute) = (diskless_attribute(resource), Reach::attribute(resource));
+        Some(Self { state, status, service, barred_attribute, reach_attribute, record, copies })
+    }
+
+    fn reach(&self, node: &str) -> Option<Reach> {
+        Reach::of(self.status, node, &self.reach_attribute)
+    }
+
+    /// False if the node has not shown that it reaches the minimum although it must: it, or the holder, was cut off.
+    fn has_reach(&self, node: &str) -> bool {
+        let epoch = self.record.epoch;
+        match self.reach(node) {
+            Some(Reach::CutOff(_) | Reach::Unproven) => false,
+            Some(Reach::Ready(ready)) if ready == epoch => true,
+            _ => !Reach::CutOff(epoch).is_published(self.status, self.copies, &self.reach_attribute),
+        }
+    }
+
     /// The verdict on `node`. `best` is the highest rank among the members that can take over.
-    fn verdict(&self, node: &str, best: Option<(bool, bool)>) -> Verdict {
+    fn verdict(&self, node: &str, best: Option<(bool, bool, bool)>) -> Verdict {
         let (verdict, rank) = (self.eligibility(node), self.rank(node));
-        let Some((is_in_site, _)) = best.filter(|best| verdict.score.is_some() && *best > rank) else { return verdict };
-        let note = if is_in_site == rank.0 { LEAVING_NOTE } else { OTHER_SITE_NOTE };
+        let Some((has_reach, is_in_site, _)) = best.filter(|best| verdict.score.is_some() && *best > rank) else {
+            return verdict;
+        };
+        let note = match (has_reach == rank.0, is_in_site == rank.1) {
+            (false, _) => CUT_OFF_NOTE,
+            (true, false) => OTHER_SITE_NOTE,
+            (true, true) => LEAVING_NOTE,
+        };
         Verdict { note: Some(note), is_last: true, ..verdict }
     }
 
-    /// Whether a host is in the site that should serve, and whether it stays. A higher rank takes the role from a lower one.
-    fn rank(&self, node: &str) -> (bool, bool) {
-        (self.copies.set.site_of(node) == Some(self.copies.set.site), !self.copies.is_leaving(self.record, node))
+    /// Whether a host reaches the copies, is in the site that should serve, and stays. A higher rank takes the role.
+    fn rank(&self, node: &str) -> (bool, bool, bool) {
+        (
+            self.has_reach(node),
+            self.copies.set.site_of(node) == Some(self.copies.set.site),
+            !self.copies.is_leaving(self.record, node),
+        )
     }
 
     /// The verdict on `node` without regard to better hosts.

@@ -34,6 +34,7 @@
 
 mod copies;
 mod copy_tracker;
+mod hand_over;
 mod holder;
 mod leader;
 mod lease;
@@ -44,6 +45,7 @@ mod two_node;
 
 pub use copies::{COPIES_ATTRIBUTE, CopyEntry, CopyRecord};
 pub(crate) use copy_tracker::{CopyTracker, TrackerAction, TrackerInput};
+pub(crate) use hand_over::{HandOver, Reach};
 pub use holder::{Action as HolderAction, Event as HolderEvent, Holder, SELF_STOP_TIMEOUT, Settings as HolderSettings};
 pub use leader::{Action as LeaderAction, Event as LeaderEvent, Leader};
 pub use lease::{LeaseTiming, Permit, Renewal, RenewalReply, TimingError};

@@ -13,10 +13,11 @@ use crate::catalog::is_online;
 use crate::controller::orders::WaitingCall;
 use crate::controller::volumes::HandshakeData;
 use crate::controller::{Action, Controller, LogLevel};
+use crate::effective::copies::has_ready_successor;
 use crate::effective::diskless_attribute;
-use crate::grants::{CopyTracker, HolderEvent, TrackerAction, TrackerInput};
+use crate::grants::{CopyTracker, HandOver, HolderEvent, Reach, TrackerAction, TrackerInput};
 use shimai_model::copies::{CopyReport, DiskFitness, GrantView};
-use shimai_model::time::Instant;
+use shimai_model::time::{Instant, earlier};
 
 /// The views that the caller has not taken yet.
 #[derive(Debug, Default)]
@@ -36,6 +37,7 @@ pub(super) struct MultiCopyState {
     view: Option<GrantView>,
     report: Option<CopyReport>,
     tracker: CopyTracker,
+    hand_over: HandOver,
     /// The epoch of a grant that this node cannot use, and since when.
     unusable_grant: Option<(u64, Instant)>,
 }
@@ -51,7 +53,7 @@ impl MultiCopyState {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.tracker.next_deadline()
+        earlier(self.tracker.next_deadline(), self.hand_over.next_deadline())
     }
 
     /// Whether a `promote` call may end, given that the replica is Primary. Services should not start while writes wait
@@ -97,9 +99,10 @@ impl Controller {
 
     /// Runs the tracker, and then updates the view, which the tracker may have changed.
     pub(super) fn settle_multi_copy(&mut self, resource: &str) {
+        let is_outage = self.is_recovering_from_outage();
         let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
-        let MultiCopyState { tracker, report, .. } = &mut resource_state.multi_copy;
-        let action = tracker.settle(&TrackerInput {
+        let MultiCopyState { tracker, hand_over, report, .. } = &mut resource_state.multi_copy;
+        let input = TrackerInput {
             now: self.now,
             timing: self.timing,
             node: &self.node,
@@ -108,7 +111,18 @@ impl Controller {
             resource,
             epoch: self.holder.epoch(resource),
             report: report.as_ref(),
-        });
+        };
+        let action = tracker.settle(&input);
+        let hands_over = hand_over.settle(&input, is_outage, || has_ready_successor(input.state, resource));
+        let reach = hand_over.reach();
+        if self.state.grants.copies(resource).is_some() {
+            self.propose_attribute(&Reach::attribute(resource), reach.map(|reach| reach.to_string()));
+        }
+        if hands_over {
+            self.log(LogLevel::Warn, format!("{resource}: this node reaches too few copies, and gives up the role"));
+            self.fail_promotions(Some(resource), "it reaches too few copies from this node");
+            self.drive_holder(HolderEvent::Release { resource: resource.to_owned() });
+        }
         match action {
             Some(TrackerAction::Propose(entry)) => self.actions.push(Action::Propose(entry)),
             Some(TrackerAction::Release) => self.release_diskless(resource),
@@ -165,6 +179,7 @@ impl Controller {
         view.has_minimum = counted.len() >= minimum;
         view.lacks_quorum = !counted.is_empty() && counted.iter().filter(is_reachable).count() < minimum;
         view.may_clear_uncompared = record.holder.is_some() && copies.merge_epoch == epoch;
+        view.asks_for_reach = resource_state.multi_copy.hand_over.asks_for_reach();
         (view.counted, view.offline) = (counted, offline);
         Some(view)
     }
