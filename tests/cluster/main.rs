@@ -30,6 +30,7 @@ mod drills;
 mod ecosystem;
 mod failed_disks;
 mod failover;
+mod faulty_links;
 mod faulty_pool;
 #[path = "../harness/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]

@@ -24,7 +24,7 @@ const STEP: u64 = SECOND / 4;
 pub(crate) const SCENARIOS: &str = "lasting disk faults";
 
 /// The options of a managed resource that sets no timeout.
-pub(super) fn automatic_timeouts() -> AutomaticOptions {
+pub(crate) fn automatic_timeouts() -> AutomaticOptions {
     let mut options = AutomaticOptions::default();
     (options.disk_timeout, options.request_timeout, options.ping) = (true, true, true);
     options

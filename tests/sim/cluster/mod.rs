@@ -26,7 +26,7 @@ mod advice;
 mod clients;
 mod distance;
 pub(crate) mod faults;
-mod faulty_disks;
+pub(crate) mod faulty_disks;
 mod history;
 
 mod fencing;

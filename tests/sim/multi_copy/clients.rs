@@ -62,6 +62,8 @@ pub(super) struct Clients {
     cursor: usize,
     /// When the last request that succeeded was submitted.
     pub(super) last_success: Option<u64>,
+    /// The same for writes.
+    pub(super) last_write: u64,
     pub(super) are_stopped: bool,
 }
 
@@ -69,6 +71,10 @@ impl Clients {
     /// Forgets the requests of a replica that has ended.
     pub(super) fn forget(&mut self, host: HostId) {
         self.pending.retain(|_, pending| pending.host != host);
+    }
+
+    pub(super) fn waiting(&self) -> usize {
+        self.pending.len()
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -228,10 +234,11 @@ impl Simulation {
             self.fail("A1", format_args!("request {} has waited for the remote site", id.0));
         }
         self.clients.last_success = self.clients.last_success.max(Some(pending.since));
-        let Pending { volume, cells, operation, .. } = pending;
+        let Pending { volume, cells, operation, since, .. } = pending;
         let ledger = &mut self.ledger.cells[volume];
         match operation {
             Operation::Write { stamp, fua } => {
+                self.clients.last_write = self.clients.last_write.max(since);
                 for cell in &mut ledger[cells.clone()] {
                     cell.answered = cell.answered.max(stamp);
                     cell.flushed = if fua { cell.flushed.max(stamp) } else { cell.flushed };

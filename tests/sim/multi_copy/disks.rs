@@ -10,6 +10,7 @@ use shimai::model::state::Role;
 use shimai::replica::action::{Area, DiskOperation};
 use shimai::replica::event::{DeviceFacts, Event, RememberedSizes};
 
+use super::lasting::SLOW_OPERATION;
 use super::ledger::{Stamp, stamp_in};
 use super::profile::{GROWTH_BYTES, Metadata, Origin, Profile};
 use super::simulation::{HostId, NAMES, Scheduled, Simulation};
@@ -36,6 +37,7 @@ pub(super) struct Storage {
     pub(super) stamps: Vec<Vec<Stamp>>,
     pub(super) has_grown: bool,
     pub(super) stalled_until: u64,
+    pub(super) slow_until: u64,
     /// The number of I/O errors still to inject.
     pub(super) errors_left: u32,
 }
@@ -184,6 +186,7 @@ impl Simulation {
         let delay = self.rng.within(longest / 4, longest) + self.random_delay(100, 50 * longest);
         let storage = &mut self.hosts[host].storage;
         let delay = delay + storage.stalled_until.saturating_sub(self.now);
+        let delay = delay + if self.now < storage.slow_until { SLOW_OPERATION } else { 0 };
         let fails = storage.errors_left > 0 && self.rng.chance(300);
         storage.errors_left -= u32::from(fails);
         let device = if area == Area::Data { volume } else { storage.metadata_device(volume) };

@@ -49,7 +49,7 @@ impl Simulation {
         self.note(|| "FAULTS begin".into());
         self.faults.is_active = true;
         // Delays alone can end a lease.
-        self.faults.injected = u64::from(self.profile.has_delays);
+        self.faults.injected += u64::from(self.profile.has_delays);
         for _ in 0..self.profile.timed_faults {
             let delay = self.rng.below(self.profile.horizon);
             self.after(delay, Scheduled::TimedFault);
@@ -268,7 +268,7 @@ impl Simulation {
         }
     }
 
-    fn block_both(&mut self, one: HostId, other: HostId, until: u64) {
+    pub(super) fn block_both(&mut self, one: HostId, other: HostId, until: u64) {
         self.block(one, other, until);
         self.block(other, one, until);
     }

@@ -131,6 +131,9 @@ impl Simulation {
 
     pub(super) fn on_log_line(&mut self, host: HostId, level: LogLevel, sentence: &str) {
         self.note(|| format!("{}: [{level:?}] {sentence}", NAMES[host]));
+        if sentence.contains("gives up its disk") {
+            self.on_disk_lost(host);
+        }
         // Every byte on a connection comes from a correct peer.
         if sentence.contains("-> ProtocolError") || sentence.contains("unexpected or invalid") {
             self.fail("protocol", format_args!("{}: {sentence}", NAMES[host]));

@@ -16,6 +16,7 @@
 //! invariants            R1 to R5 of `docs/dev/multi-copy.md`
 //! activity_log          the invariants of the automatic activity log
 //! faults, operator      injected faults and admin commands
+//! lasting               disks and links that stay hung, slow or far away
 //! changes               adding, removing and replacing copies
 //! alone                 promotion without the cluster
 //! ```
@@ -33,6 +34,7 @@ mod disks;
 mod faults;
 mod fencing;
 mod invariants;
+mod lasting;
 mod ledger;
 mod log;
 #[cfg(feature = "mutants")]

@@ -7,6 +7,7 @@ use shimai::model::mutants::Mutant;
 use shimai::replica::settings::{ResyncSettings, VolumeSettings};
 
 use super::activity_log::sequential_writer;
+use super::lasting::{Lasting, with_lasting_fault};
 use super::profile::Fault::{
     BlankDisk, BreakLink, ChangeSite, CutAllData, CutLink, CutSites, DoublePowerLoss, Exclude, Invalidate, Kill, Lag,
     Move, PowerLoss, Reset, Standby, TotalPowerLoss,
@@ -49,6 +50,11 @@ pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::GenerationBeforeBits, 300, power_loss_during_a_full_resync),
     (Mutant::DropBelowMinimum, 1000, Profile::synchronous),
     (Mutant::RemoveBeforeReplacement, 200, |seed| Profile::changing(seed).only_changes()),
+    (Mutant::StalledLinkIsKept, 5, |seed| with_lasting_fault(seed, Lasting::LargePacketsLost, false)),
+    (Mutant::JudgeWithoutComparison, 5, |seed| with_lasting_fault(seed, Lasting::AllSlow, false)),
+    (Mutant::ReadmitWithoutProbe, 5, |seed| with_lasting_fault(seed, Lasting::SlowCopy, false)),
+    (Mutant::CutOffPrimaryKeepsRole, 5, |seed| with_lasting_fault(seed, Lasting::PrimaryCutOff, false)),
+    (Mutant::HandOverWithoutReach, 5, |seed| with_lasting_fault(seed, Lasting::AllLinksCut, false)),
     (Mutant::RegainedSpaceNotMarked, 100, smaller_and_then_larger_disk_forced),
     (Mutant::EqualRangeNotFlushed, 1000, |seed| with_automatic_resync(power_losses(seed))),
     (Mutant::DigestOfFirstSector, 300, |seed| with_automatic_resync(power_losses(seed))),

@@ -17,6 +17,9 @@ use crate::rng::mix;
 /// Pieces that are sent together are merged up to this size, so that one read returns several packets.
 const SEGMENT_BYTES: usize = 20 << 10;
 
+/// The largest piece that passes a link with a wrong MTU.
+const SMALL_PIECE_BYTES: usize = 1400;
+
 /// The index of an end in `Network::ends`, which is also its socket id. The other end is `end ^ 1`.
 type EndId = usize;
 
@@ -76,6 +79,10 @@ pub(super) struct Network {
     unflushed: Vec<EndId>,
     /// By sender and receiver: the time until which nothing arrives.
     blocked_until: [[u64; NAMES.len()]; NAMES.len()],
+    /// The same for large pieces, and so for all that follows one in its stream.
+    large_blocked_until: [[u64; NAMES.len()]; NAMES.len()],
+    /// By sender and receiver: an added latency, and when it ends.
+    delays: [[(u64, u64); NAMES.len()]; NAMES.len()],
 }
 
 impl Simulation {
@@ -102,7 +109,8 @@ impl Simulation {
     fn latency(&mut self, from: HostId, to: HostId) -> u64 {
         let site = |host: HostId| self.hosts[host].definition.site_of(NAMES[host]);
         let longest = if site(from) == site(to) { self.profile.link_latency } else { self.profile.site_latency };
-        self.rng.within(longest / 3, longest)
+        let (delay, until) = self.network.delays[from][to];
+        self.rng.within(longest / 3, longest) + if self.now < until { delay } else { 0 }
     }
 
     fn is_blocked(&self, from: HostId, to: HostId) -> bool {
@@ -188,7 +196,8 @@ impl Simulation {
         if self.network.ends[end].queue.is_empty() && !self.network.ends[end].is_finishing {
             return;
         }
-        let latency = self.latency(self.network.ends[end].host, self.network.ends[end ^ 1].host);
+        let (from, to) = (self.network.ends[end].host, self.network.ends[end ^ 1].host);
+        let (latency, large_from) = (self.latency(from, to), self.network.large_blocked_until[from][to]);
         let state = &mut self.network.ends[end];
         let mut arrival = state.wire.back().map_or(0, |(at, _)| *at).max(self.now + latency);
         let before = state.taken;
@@ -200,6 +209,9 @@ impl Simulation {
                 if !rest.is_empty() {
                     state.queue.push_front(rest);
                 }
+            }
+            if piece.len() > SMALL_PIECE_BYTES {
+                arrival = arrival.max(large_from);
             }
             // One byte takes 2 ns.
             arrival += 2 * piece.len() as u64;
@@ -308,6 +320,17 @@ impl Simulation {
                 false => self.close(SocketId(end as u64), Closing::AtOnce),
             }
         }
+    }
+
+    /// Delays the large pieces between two hosts until `until`.
+    pub(super) fn block_large_pieces(&mut self, one: HostId, other: HostId, until: u64) {
+        self.network.large_blocked_until[one][other] = until;
+        self.network.large_blocked_until[other][one] = until;
+    }
+
+    /// Adds a latency to what one host sends to another before `until`.
+    pub(super) fn delay_link(&mut self, from: HostId, to: HostId, delay: u64, until: u64) {
+        self.network.delays[from][to] = (delay, until);
     }
 
     /// Delays everything from one host to another until `until`.

@@ -8,6 +8,7 @@ use shimai::model::copies::{CopyHost, CopySet};
 use shimai::model::ids::{NodeId, VolumeNumber};
 use shimai::replica::settings::{Congestion, OnIoError, PeerSettings, ResyncSettings, VolumeSettings};
 
+use super::lasting::Lasting;
 use super::simulation::NAMES;
 use crate::activity_log::{LogScale, draw_log_scale};
 use crate::profile::{MICROSECOND, MILLISECOND, SECOND};
@@ -185,6 +186,9 @@ pub(crate) struct Profile {
     /// True if a client writes to each extent in turn at the end.
     pub(crate) ends_with_sequential_writer: bool,
     pub(crate) has_handlers: bool,
+    pub(crate) has_automatic_timeouts: bool,
+    /// The fault that precedes the random ones.
+    pub(super) lasting: Option<Lasting>,
     pub(crate) has_automatic_resync: bool,
     pub(crate) fails_without_quorum: bool,
     /// The longest ordinary disk operation of each host.
@@ -223,6 +227,9 @@ impl Profile {
     /// Draws one of the other profiles, or any combination of their features.
     pub(crate) fn mixed(seed: u64) -> Self {
         let mut rng = Rng::new(seed).fork(3);
+        if Rng::new(seed).fork(24).chance(50) {
+            return super::lasting::any_lasting_fault(seed);
+        }
         match rng.below(11) {
             0..4 => Self::synchronous(seed),
             4 | 5 => Self::changing(seed),
@@ -363,7 +370,10 @@ impl Profile {
 
     /// True if nothing fails in this run.
     pub(super) fn is_fault_free(&self) -> bool {
-        !self.has_delays && self.script.is_empty() && self.faults.iter().all(|fault| CHANGES.contains(fault))
+        self.lasting.is_none()
+            && !self.has_delays
+            && self.script.is_empty()
+            && self.faults.iter().all(|fault| CHANGES.contains(fault))
     }
 
     pub(crate) fn draw(seed: u64, features: Features) -> Self {
@@ -400,6 +410,8 @@ impl Profile {
             ends_with_sequential_writer: false,
             has_automatic_resync: false,
             has_handlers: rng.chance(200),
+            has_automatic_timeouts: Rng::new(seed).fork(23).coin(),
+            lasting: None,
             fails_without_quorum: rng.chance(200),
             disk_latency: (0..hosts).map(|_| rng.spread(100 * MICROSECOND, 8 * MILLISECOND)).collect(),
             link_latency,

@@ -20,6 +20,7 @@ use shimai::wire::packet::ReplicationProtocol;
 
 use super::daemon::{DaemonInput, Queue, queue_delay};
 use super::simulation::{HostId, Input, NAMES, RESOURCE, Simulation, host_of};
+use crate::cluster::faulty_disks::automatic_timeouts;
 use crate::profile::MILLISECOND;
 use crate::rng::mix;
 
@@ -255,7 +256,11 @@ impl Simulation {
             }
             Action::Log { level, sentence } => self.on_log_line(host, level, &sentence),
             Action::MissHandler { .. } | Action::NoteGeneration { .. } => {}
-            Action::Store { .. } | Action::TellReturn { .. } => unreachable!("only a pair with faults does that"),
+            Action::TellReturn { .. } => {
+                let node = NAMES[1 - host].to_owned();
+                self.notify_manager(host, ManagerEvent::Word(ReplicaEvent::Back { resource: resource(), node }));
+            }
+            Action::Store { .. } => unreachable!("only a pair with a split brain does that"),
         }
     }
 
@@ -369,9 +374,10 @@ impl Simulation {
         let mut resource =
             if is_multi_copy { Resource::new_multi_copy(settings, options) } else { Resource::new(settings) };
         let now = self.clock(host);
-        resource.scale_activity_logs(self.profile.log_scale);
-        let automatic = crate::automatic_resync::options(Default::default(), self.profile.has_automatic_resync);
+        let timeouts = if self.profile.has_automatic_timeouts { automatic_timeouts() } else { Default::default() };
+        let automatic = crate::automatic_resync::options(timeouts, self.profile.has_automatic_resync);
         resource.set_automatic_options(automatic);
+        resource.scale_activity_logs(self.profile.log_scale);
         self.hosts[host].device.offer_record(&mut resource, now);
         self.operator.runs += 1;
         self.hosts[host].replica = Some(Box::new(Replica {

@@ -45,8 +45,16 @@ fn run_phases(sim: &mut Simulation) {
     // In some runs the faults meet the first start.
     let profile = &sim.profile;
     let must_wait = profile.origin == Origin::Pair || profile.latency_limit.is_some() || profile.is_fault_free();
-    if must_wait || sim.rng.chance(900) {
+    if must_wait || profile.lasting.is_some() || sim.rng.chance(900) {
         run_until_serving(sim);
+    }
+    if let Some(fault) = sim.profile.lasting {
+        sim.run_lasting_fault(fault);
+        // Otherwise the random faults meet the end of this one.
+        if sim.profile.origin == Origin::Pair || sim.rng.coin() {
+            sim.run(3 * SECOND);
+            run_until_serving(sim);
+        }
     }
     if sim.profile.origin == Origin::Pair {
         sim.count("pairs converted");
@@ -119,6 +127,11 @@ fn print_failures(totals: &Totals) {
 
 /// Runs as many seeds as the environment requests. Each of `coverage` must be counted that often per 1000 seeds.
 fn run_seeds(test: &str, generate: fn(u64) -> Profile, coverage: &[(&str, u64)]) {
+    let seeds = env_number("SHIMAI_COPIES_SEEDS").unwrap_or(SEEDS);
+    run_so_many_seeds(test, generate, seeds, &[coverage, &COMMON_COVERAGE[..]].concat());
+}
+
+fn run_so_many_seeds(test: &str, generate: fn(u64) -> Profile, seeds: u64, coverage: &[(&str, u64)]) {
     let names = std::env::var("SHIMAI_COPIES_FAULTS").ok();
     let generate =
         |seed: u64| Profile { has_automatic_resync: crate::automatic_resync::is_drawn(seed), ..generate(seed) };
@@ -129,8 +142,7 @@ fn run_seeds(test: &str, generate: fn(u64) -> Profile, coverage: &[(&str, u64)])
         println!("{:?}", generate(seed));
         return assert!(outcome.failure.is_none(), "seed {seed}: {:?}", outcome.failure);
     }
-    let (base, seeds) =
-        (env_number("SHIMAI_SIM_BASE").unwrap_or(1), env_number("SHIMAI_COPIES_SEEDS").unwrap_or(SEEDS));
+    let base = env_number("SHIMAI_SIM_BASE").unwrap_or(1);
     let before = cpu_seconds();
     let totals = run_each(base, seeds, |seed| run(generate(seed), false), FAILURES_MAX);
     totals.report(cpu_seconds() - before);
@@ -139,8 +151,7 @@ fn run_seeds(test: &str, generate: fn(u64) -> Profile, coverage: &[(&str, u64)])
         panic!("for the timeline: SHIMAI_COPIES_SEED={seed} cargo test --release --test sim {test} -- --nocapture");
     }
     // With few seeds, a rare event may not occur.
-    for (what, per_mille) in coverage.iter().chain(&COMMON_COVERAGE).filter(|_| totals.seeds >= 500 && names.is_none())
-    {
+    for (what, per_mille) in coverage.iter().filter(|_| totals.seeds >= 500 && names.is_none()) {
         let count = totals.count(what);
         assert!(count * 1000 >= totals.seeds * per_mille, "only {count} {what} in {} runs", totals.seeds);
     }
@@ -192,6 +203,12 @@ fn invariants_hold_with_a_diskless_primary() {
 fn invariants_hold_with_two_voters() {
     let coverage = [("takeovers by fencing", 50), ("takeovers by the quorum disk", 50), ("failovers", 200)];
     run_seeds("with_two_voters", Profile::two_voters, &coverage);
+}
+
+#[test]
+fn service_resumes_while_a_disk_or_link_stays_faulty() {
+    let seeds = env_number("SHIMAI_COPIES_SEEDS").unwrap_or(SEEDS).div_ceil(5);
+    run_so_many_seeds("stays_faulty", super::lasting::any_lasting_fault, seeds, &[("lasting faults", 1000)]);
 }
 
 #[test]

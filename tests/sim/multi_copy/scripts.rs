@@ -38,6 +38,7 @@ pub(super) fn scripted(seed: u64, features: Features, lines: &[Line]) -> Profile
         triggered_faults: 0,
         has_delays: false,
         has_handlers: false,
+        has_automatic_timeouts: false,
         blocks: (EXTENT_BLOCKS + 2..EXTENT_BLOCKS + 30).collect(),
         disk_latency: vec![MILLISECOND; profile.hosts],
         link_latency: MILLISECOND / 2,

@@ -1,0 +1,94 @@
+//! A Secondary's disk or a replication link hangs or is slow, with default options.
+
+use crate::faulty_pool::FaultyPool;
+use crate::harness::disks::read_at;
+use crate::harness::load::BLOCK;
+use crate::harness::nbd::Nbd;
+use crate::lab::WAIT_TIMEOUT;
+use crate::volume_lab::{ALL_NAMES, VolumeLab};
+use crate::writer::{Connector, Writer};
+use std::time::Duration;
+
+/// The replication ports of created volumes, as iptables takes them.
+const PORTS: &str = "17000:17999";
+
+impl VolumeLab {
+    /// Starts a client that writes to a volume on whichever node serves it, and waits for its first writes.
+    pub(crate) fn writer(&self, volume: &str) -> Writer {
+        let connector = |side| -> Connector {
+            let (socket, export) = (self.socket(side, volume), volume.to_owned());
+            Box::new(move || Nbd::open(&socket, &export))
+        };
+        let writer = Writer::start((0..self.nodes.len()).map(connector).collect(), 1);
+        writer.wait_for(200, WAIT_TIMEOUT);
+        writer
+    }
+
+    /// Stops the writer, waits for all copies, and asserts that each has every acknowledged write.
+    pub(crate) fn check_writes(&self, volume: &str, writer: Writer) {
+        let ledger = writer.stop();
+        self.wait_until_idle();
+        let copy = self.copies(volume).remove(0);
+        ledger.check("every copy", |block| read_at(&copy, block * BLOCK, BLOCK as usize));
+        self.assert_copies_equal(volume);
+    }
+
+    /// Drops all replication packets that arrive at a node, until `Network::heal`.
+    pub(crate) fn cut_replication(&self, side: usize) {
+        for end in ["--sport", "--dport"] {
+            self.network.drop_at(side, &["-p", "tcp", end, PORTS]);
+        }
+    }
+
+    /// Like `cut_replication`, for packets of more than 1400 bytes, as with a wrong MTU.
+    pub(crate) fn drop_large_packets(&self, side: usize) {
+        for end in ["--sport", "--dport"] {
+            self.network.drop_at(side, &["-p", "tcp", end, PORTS, "-m", "length", "--length", "1401:65535"]);
+        }
+    }
+}
+
+/// Injects a fault into a Secondary. The Primary must name `cause`, continue, and take the copy back after the repair.
+fn copy_is_left_behind_and_returns(nodes: &str, cause: &str, inject: impl Fn(&VolumeLab, &FaultyPool, usize)) {
+    let lab = VolumeLab::new();
+    let pools = [0, 1].map(|side| FaultyPool::on(&lab, side));
+    lab.ok(0, &format!("volume create data --size 16M --nodes {nodes}"));
+    let (writer, primary) = (lab.writer("data"), lab.primary("data"));
+    let faulty = usize::from(primary == 0);
+    inject(&lab, &pools[faulty], faulty);
+    lab.wait_for_output(primary, "why data", cause);
+    lab.wait_for_output(2, "timeline", &format!("copy of data on {} left behind: {cause}", ALL_NAMES[faulty]));
+    writer.wait_for(2000, WAIT_TIMEOUT);
+    pools[faulty].recover();
+    lab.network.heal();
+    lab.check_writes("data", writer);
+}
+
+#[test]
+fn three_copies_continue_without_a_hung_secondary() {
+    copy_is_left_behind_and_returns("alpha,bravo,charlie", "its disk has stopped", |_, pool, _| pool.hang());
+}
+
+#[test]
+fn pair_continues_without_a_slow_secondary() {
+    let delay = Duration::from_millis(300);
+    copy_is_left_behind_and_returns("alpha,bravo", "its disk is much slower", |_, pool, _| pool.delay(delay));
+}
+
+#[test]
+fn pair_continues_without_a_link_that_drops_large_packets() {
+    let cause = "its replication link carries pings but no data";
+    copy_is_left_behind_and_returns("alpha,bravo", cause, |lab, _, side| lab.drop_large_packets(side));
+}
+
+#[test]
+fn primary_that_is_cut_off_from_its_copies_hands_over() {
+    let lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 16M --copies 3");
+    let (writer, primary) = (lab.writer("data"), lab.primary("data"));
+    lab.cut_replication(primary);
+    lab.wait_for_output(primary, "role data", "Secondary");
+    writer.wait_for(2000, WAIT_TIMEOUT);
+    lab.network.heal();
+    lab.check_writes("data", writer);
+}
