@@ -60,6 +60,13 @@ pub enum StorageProblem {
     SplitBrain,
     /// An operator has suspended I/O.
     Suspended,
+    /// The reporting Primary keeps a hung or slow copy disconnected.
+    LeftBehind {
+        /// The node with that copy.
+        peer: String,
+        /// What is wrong with its disk or link.
+        reason: String,
+    },
     /// A problem that a later release reports.
     #[serde(other)]
     Unknown,

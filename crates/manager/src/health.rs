@@ -52,6 +52,7 @@ impl Manager {
         };
         let mut warnings = self.storage_findings(&advice);
         warnings.extend(reported);
+        warnings.extend(self.member_warnings());
         if self.isolation().is_none() {
             let state = self.consensus().latest();
             warnings.extend(health::of_failover(&state, &effective::configuration(&state), &self.loss_risks(&state)));

@@ -259,6 +259,10 @@ pub(super) fn condition(Observation { status, volumes }: &Observation) -> Storag
     } else if peer.is_some_and(|peer| peer.connection < C::Connected) {
         problems.push(StorageProblem::Disconnected);
     }
+    for peer in status.peers.iter().filter(|peer| peer.connection < C::Connected) {
+        let reason = peer.reason.clone().filter(|reason| CopyFault::all().any(|fault| fault.text() == reason.as_str()));
+        problems.extend(reason.map(|reason| StorageProblem::LeftBehind { peer: peer.name.clone(), reason }));
+    }
     problems.extend(status.suspended.user.then_some(StorageProblem::Suspended));
     for state in status.volumes.iter().filter(|volume| !volume.client) {
         let (volume, activity) =

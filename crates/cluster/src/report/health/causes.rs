@@ -70,6 +70,9 @@ impl Cause {
     }
 
     fn add_consequence(&mut self, HealthWarning { subject, fact, .. }: &HealthWarning) {
+        if self.fact == *fact && self.subjects.contains(subject) {
+            return;
+        }
         match self.consequences.iter_mut().find(|it| it.fact == *fact) {
             Some(known) if known.subjects.contains(subject) => {}
             Some(known) => known.subjects.push(subject.clone()),

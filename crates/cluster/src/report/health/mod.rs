@@ -264,7 +264,12 @@ pub fn of_storage(
     }
     let mut found = Vec::new();
     for (resource, nodes) in &reports {
-        found.extend(of_link(state, resource, nodes, advice).map(|it| it.related(Relation::VolumeFault)));
+        let mut problems = nodes.values().flat_map(|condition| &condition.problems);
+        let relation = match problems.any(|problem| matches!(problem, StorageProblem::LeftBehind { .. })) {
+            true => Relation::Follows((*resource).to_owned()),
+            false => Relation::VolumeFault,
+        };
+        found.extend(of_link(state, resource, nodes, advice).map(|it| it.related(relation)));
         for (node, condition) in nodes {
             found.extend(condition.problems.iter().filter_map(|problem| of_problem(resource, node, problem)));
         }
@@ -347,6 +352,10 @@ fn of_problem(resource: &str, node: &str, problem: &StorageProblem) -> Option<He
             unusable,
             format!("shimai wait-sync {resource}/{volume}    (on {node})"),
         ),
+        StorageProblem::LeftBehind { peer, reason } => {
+            let rule = "the Primary continues without a hung or slow copy, and takes it back when it has recovered";
+            warning(resource, format!("the copy on {peer} is left behind: {reason}"), rule, why).on_node(peer)
+        }
         StorageProblem::Suspended => warning(
             resource,
             format!("I/O is suspended on {node}"),

@@ -33,6 +33,7 @@ fn each_reported_problem_degrades_the_cluster_until_it_is_gone() {
         (StorageProblem::Resync { volume: 0 }, "volume 0 on b is the target of a resync"),
         (StorageProblem::Disconnected, "the replication link between b and a is down"),
         (StorageProblem::SplitBrain, "split brain between b and a"),
+        (StorageProblem::LeftBehind { peer: "a".into(), reason: "slow".into() }, "the copy on a is left behind: slow"),
         (StorageProblem::Suspended, "I/O is suspended on b"),
     ] {
         let mut sample = Sample::new("");
