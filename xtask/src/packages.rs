@@ -269,10 +269,15 @@ pub(crate) fn install_compiler() -> Result<()> {
     install_missing(&[COMPILER])
 }
 
-/// Installs the test packages and `perf`, for the benchmarks.
+/// Installs the test packages, `perf`, `nft` and Ceph, for the benchmarks.
 pub(crate) fn install_for_benchmarks() -> Result<()> {
     install()?;
-    install_missing(&[("linux-perf", &["/usr/bin/perf"])])
+    install_missing(&[
+        ("linux-perf", &["/usr/bin/perf"]),
+        ("nftables", &["/usr/sbin/nft"]),
+        ("ceph-mon", &["/usr/bin/ceph-mon"]),
+        ("ceph-osd", &["/usr/bin/ceph-osd"]),
+    ])
 }
 
 /// Builds the test programs of other projects.

@@ -1,6 +1,6 @@
 //! The type of a step, and the tables of the long runs, the benchmarks and the release files. `tiers` has the test tiers.
 
-use crate::bench::{comparisons, configuration, copies, mirror, monitoring, scaling, volumes};
+use crate::bench::{ceph, comparisons, configuration, copies, defaults, mirror, monitoring, scaling, volumes};
 use crate::run::Scope;
 use crate::suites::{SKIP_LARGE_CONFIGURATIONS, SKIP_REPORTS, Suite};
 use crate::tiers::{self, ECOSYSTEM_PACKAGES, SKIP_UNITS, SKIP_WORKLOADS};
@@ -368,7 +368,11 @@ const KERNEL_BENCH: Step = cargo(
 /// The benchmarks.
 pub(crate) const BENCH: &[Step] = &[
     function("packages", "programs that the benchmarks use", packages::install_for_benchmarks),
-    cargo("build", "the programs that the next eleven steps measure", &["build", "--release", "--locked", "--bins"]),
+    cargo("build", "the programs that the next steps measure", &["build", "--release", "--locked", "--bins"]),
+    function("defaults", "writes, resyncs and recovery with nothing tuned (SHIMAI_BENCH_MIB)", defaults::defaults),
+    function("sparse", "a nearly unwritten volume of 1 TiB", defaults::sparse),
+    function("tls", "the CPU cost of a created volume's TLS", defaults::tls),
+    function("ceph", "three copies, compared with Ceph RBD", ceph::ceph),
     function("peers", "request cost, compared with other NBD servers (SHIMAI_BENCH_ROUNDS)", comparisons::peers),
     function("threads", "the back end without io_uring, compared with the same servers", comparisons::threads),
     function("replication", "the cost of replication and of its options", comparisons::replication),

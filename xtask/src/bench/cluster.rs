@@ -4,17 +4,17 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use tempfile::TempDir;
 
-use super::servers::{Store, cpu_seconds, program};
+use super::servers::{Store, cpu_seconds, memory_mib, program};
 use crate::steps::output;
 
 pub(super) const HOSTS: [&str; 3] = ["alpha", "bravo", "charlie"];
@@ -23,6 +23,11 @@ pub(super) const ARBITER: usize = 2;
 /// For anything that the cluster does by itself.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Each member has its own address, because all copies of a created volume use the same port.
+pub(super) fn member_address(subnet: u8, node: u8) -> IpAddr {
+    IpAddr::from([127, 0, 17 + subnet, 1 + node])
+}
 
 /// Three members. They are killed on drop.
 pub(super) struct Cluster {
@@ -45,13 +50,20 @@ impl Cluster {
         Ok(Self { daemons: Vec::new(), has_arbiter, directory: Store::Cached.temporary_directory()? })
     }
 
+    /// Starts three members without resources. Clusters that run together need different subnets.
+    pub(super) fn of_members(subnet: u8) -> Result<Self> {
+        let address = |node| TcpListener::bind((member_address(subnet, node), 0))?.local_addr();
+        let mut cluster = Self::new(false)?;
+        fs::write(cluster.path("shimai.conf")?, "")?;
+        cluster.form(&[address(0)?, address(1)?, address(2)?])?;
+        cluster.wait_for(2, "status", "Online: [ alpha bravo charlie ]")?;
+        Ok(cluster)
+    }
+
     /// Starts the daemons with the configuration in `HOST.conf` or else `shimai.conf`, and joins them at these addresses.
     pub(super) fn form(&mut self, addresses: &[SocketAddr]) -> Result<()> {
-        for (node, host) in HOSTS.iter().enumerate() {
-            let mut daemon = self.command("shimaid", node)?;
-            daemon.arg("--state-dir").arg(self.path(&format!("{host}-state"))?).env("SHIMAI_LOG", "warn,openraft=off");
-            daemon.args(self.is_arbiter(node).then_some("--arbiter"));
-            self.daemons.push(daemon.stdin(Stdio::null()).spawn()?);
+        for node in 0..HOSTS.len() {
+            self.daemons.push(self.spawn(node)?);
             self.wait_for(node, "check liveness", "")?;
         }
         self.run_cli(0, &format!("cluster init bench --address {}", addresses[0]))?;
@@ -63,6 +75,20 @@ impl Cluster {
             let joined = join.output()?;
             ensure!(joined.status.success(), "{} cannot join: {joined:?}", HOSTS[node]);
         }
+        Ok(())
+    }
+
+    fn spawn(&self, node: usize) -> Result<Child> {
+        let mut daemon = self.command("shimaid", node)?;
+        daemon.arg("--state-dir").arg(self.path(&format!("{}-state", HOSTS[node]))?);
+        daemon.env("SHIMAI_LOG", "warn,openraft=off").args(self.is_arbiter(node).then_some("--arbiter"));
+        Ok(daemon.stdin(Stdio::null()).spawn()?)
+    }
+
+    /// Starts a daemon again after `kill`.
+    pub(super) fn restart(&mut self, node: usize) -> Result<()> {
+        self.daemons[node].wait()?;
+        self.daemons[node] = self.spawn(node)?;
         Ok(())
     }
 
@@ -117,9 +143,7 @@ impl Cluster {
 
     /// The most that a daemon has had resident.
     pub(super) fn peak_mib(&self, node: usize) -> Result<f64> {
-        let text = fs::read_to_string(format!("/proc/{}/status", self.daemons[node].id()))?;
-        let kib = text.split_once("VmHWM:").and_then(|(_, rest)| rest.split_whitespace().next());
-        Ok(kib.context("the daemon has ended")?.parse::<f64>()? / 1024.0)
+        memory_mib(self.process_id(node), "VmHWM:")
     }
 }
 

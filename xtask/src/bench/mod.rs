@@ -1,19 +1,23 @@
 //! Benchmarks of requests, resyncs and startup, each compared with another server or a baseline in the same run
-//! (`docs/guide/performance.md`).
+//! (`benches/README.md`).
 //!
 //! The compared sides run in alternating order, and a ratio is the median of the per-round ratios. A missed goal is
 //! marked but does not fail the run, because machines are shared.
 
 mod affinity;
+pub(crate) mod ceph;
 mod cluster;
 pub(crate) mod comparisons;
 pub(crate) mod configuration;
 pub(crate) mod copies;
+mod created_volume;
+pub(crate) mod defaults;
 mod delay_proxy;
 mod latency_floor;
 mod load;
 pub(crate) mod mirror;
 pub(crate) mod monitoring;
+mod network;
 pub(crate) mod scaling;
 mod servers;
 pub(crate) mod volumes;
@@ -29,6 +33,18 @@ enum Goal {
     AtMost(f64),
     AtLeast(f64),
     ReportOnly,
+}
+
+impl Goal {
+    /// Formats the goal, with a mark if `value` misses it.
+    fn judge(self, value: f64) -> String {
+        let missed = |is_met: bool| if is_met { "" } else { " **missed**" };
+        match self {
+            Self::AtMost(most) => format!("≤ {most}{}", missed(value <= most)),
+            Self::AtLeast(least) => format!("≥ {least}{}", missed(value >= least)),
+            Self::ReportOnly => String::new(),
+        }
+    }
 }
 
 /// Runs `run_side` for each side in every round, and returns each side's results by round.
@@ -73,12 +89,7 @@ type Measure<T> = (&'static str, fn(&T) -> f64);
 /// Formats one table row of [`COLUMNS`].
 fn row<T>(job: &str, (unit, of): Measure<T>, ours: &[T], (peer, theirs): (&str, &[T]), goal: Goal) -> String {
     let ratio = median(ours.iter().zip(theirs).map(|(ours, theirs)| of(ours) / of(theirs)));
-    let missed = |is_met: bool| if is_met { "" } else { " **missed**" };
-    let goal = match goal {
-        Goal::AtMost(most) => format!("≤ {most}{}", missed(ratio <= most)),
-        Goal::AtLeast(least) => format!("≥ {least}{}", missed(ratio >= least)),
-        Goal::ReportOnly => String::new(),
-    };
+    let goal = goal.judge(ratio);
     let [ours, theirs] = [ours, theirs].map(|samples| format_number(median(samples.iter().map(of))));
     format!("| {job} | {unit} | {ours} | {peer} | {theirs} | {ratio:.2} | {goal} |")
 }

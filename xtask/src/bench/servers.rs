@@ -250,9 +250,7 @@ impl Server {
 
     /// Returns the peak resident memory of the first process, in MiB.
     pub(super) fn peak_mib(&self) -> Result<f64> {
-        let text = fs::read_to_string(format!("/proc/{}/status", self.processes[0].id()))?;
-        let kib = text.split_once("VmHWM:").and_then(|(_, rest)| rest.split_whitespace().next());
-        Ok(kib.context("the server is gone")?.parse::<f64>()? / 1024.0)
+        memory_mib(self.processes[0].id(), "VmHWM:")
     }
 
     /// Flushes dirty pages, so that a run does not pay for an earlier run's writes.
@@ -266,6 +264,13 @@ pub(super) fn cpu_seconds(process: &Child) -> Result<f64> {
     let text = fs::read_to_string(format!("/proc/{}/stat", process.id()))?;
     // USER_HZ is 100 on all Linux systems.
     Ok(ticks(&text).with_context(|| format!("unexpected {text:?}"))? as f64 / 100.0)
+}
+
+/// Returns a field of `/proc/PID/status` in MiB.
+pub(super) fn memory_mib(process: u32, field: &str) -> Result<f64> {
+    let text = fs::read_to_string(format!("/proc/{process}/status"))?;
+    let kib = text.split_once(field).and_then(|(_, rest)| rest.split_whitespace().next());
+    Ok(kib.context("the server has ended")?.parse::<f64>()? / 1024.0)
 }
 
 pub(super) fn make_image(path: &Path, bytes: u64) -> Result<()> {

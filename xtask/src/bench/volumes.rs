@@ -4,7 +4,6 @@
 #![allow(clippy::disallowed_methods, reason = "the cluster is polled")]
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -30,10 +29,10 @@ const CLIENT: usize = 2;
 const NODES: &str = "--nodes alpha,bravo";
 
 /// A sparse XFS file system of 4 TiB on a loop device. It has reflinks, and allocates 1 TiB without writing it.
-struct Xfs(TempDir);
+pub(super) struct Xfs(TempDir);
 
 impl Xfs {
-    fn new() -> Result<Self> {
+    pub(super) fn new() -> Result<Self> {
         let xfs = Self(Store::Cached.temporary_directory()?);
         let image = xfs.0.path().join("image");
         make_image(&image, 4 << 40)?;
@@ -43,7 +42,7 @@ impl Xfs {
         Ok(xfs)
     }
 
-    fn path(&self) -> Result<PathBuf> {
+    pub(super) fn path(&self) -> Result<PathBuf> {
         Ok(std::path::absolute(self.0.path().join("mounted"))?)
     }
 }
@@ -68,19 +67,9 @@ fn print_row(what: &str, value: f64, unit: &str, most: Option<f64>) {
     println!("| {what} | {}{unit} | {} |", format_number(value), goal.unwrap_or_default());
 }
 
-/// Starts three nodes. Each has its own address, because both copies of a volume use the same port.
-fn start_cluster() -> Result<Cluster> {
-    let address = |host: u8| TcpListener::bind(SocketAddr::from(([127, 0, 17, host], 0)))?.local_addr();
-    let mut cluster = Cluster::new(false)?;
-    fs::write(cluster.path("shimai.conf")?, "")?;
-    cluster.form(&[address(1)?, address(2)?, address(3)?])?;
-    cluster.wait_for(CLIENT, "status", "Online: [ alpha bravo charlie ]")?;
-    Ok(cluster)
-}
-
 fn measure_pools(rounds: usize) -> Result<()> {
     let xfs = Xfs::new()?;
-    let cluster = start_cluster()?;
+    let cluster = Cluster::of_members(0)?;
     cluster.run_cli(CLIENT, &format!("pool create xfs --dir {}", xfs.path()?.join("pool").display()))?;
     measure_large_create(&cluster, ("xfs", "a directory on XFS"), rounds)?;
     measure_snapshots(&cluster, ("default", "copy"), rounds)?;
@@ -149,7 +138,7 @@ fn delete(cluster: &Cluster, name: &str) -> Result<()> {
 }
 
 fn measure_many_volumes(count: usize) -> Result<()> {
-    let mut cluster = start_cluster()?;
+    let mut cluster = Cluster::of_members(0)?;
     let create = |number| seconds(|| cluster.run_cli(CLIENT, &format!("volume create v{number} --size 8M {NODES}")));
     let times: Vec<f64> = (0..count).map(create).collect::<Result<_>>()?;
     let (first, last) = (times[0], times[count - 1]);

@@ -1,0 +1,188 @@
+//! The speed of a created volume with nothing tuned: writes, resyncs and recovery, and the cost of its TLS.
+
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+
+use super::Goal::{self, AtLeast, AtMost, ReportOnly};
+use super::cluster::{Cluster, TIMEOUT, member_address};
+use super::comparisons::seconds;
+use super::created_volume::{CreatedVolume, poll, write_sequentially};
+use super::load::{CPU, Load, RATE};
+use super::network::{PrivateNetwork, isolated};
+use super::servers::Store;
+use super::volumes::Xfs;
+use super::{COLUMNS, format_number, heading, rounds, row, setting};
+use crate::steps::output;
+
+/// More than the 4948 MiB that DRBD's default activity log covers (SHIMAI_BENCH_MIB).
+const VOLUME_MIB: usize = 12 << 10;
+/// The data that a copy misses before a resync.
+const MISSED_MIB: u64 = 1 << 10;
+/// A resync is measured for at most this long.
+const RESYNC_TIME_MAX: Duration = Duration::from_secs(15);
+/// The time from the last write to the crash (SHIMAI_BENCH_IDLE_SECONDS).
+const IDLE_SECONDS: usize = 30;
+const RECOVERY_SECONDS_MAX: f64 = 5.0;
+/// The replication port of a cluster's first volume.
+const PORT: u16 = 17000;
+/// The delay in each direction, which makes a round trip of 50 ms.
+const DELAY: Duration = Duration::from_millis(25);
+
+const QUEUED: Load = Load { range_bytes: 256 << 20, ..Load::WRITE };
+const COMMITS: Load = Load { depth: 1, flush_every: 1, ..QUEUED };
+
+/// Measures a full volume with two copies, and one with three.
+pub(crate) fn defaults() -> Result<()> {
+    let mib = setting("SHIMAI_BENCH_MIB", VOLUME_MIB)? as u64;
+    heading(COLUMNS);
+    [2, 3].into_iter().try_for_each(|copies| isolated(|network| measure(network, copies, mib)))
+}
+
+fn measure(network: &PrivateNetwork, copies: usize, mib: u64) -> Result<()> {
+    let print = |job: &str, unit, ours: f64, (peer, theirs): (&str, f64), goal| {
+        println!("{}", row(&format!("{copies} copies: {job}"), (unit, |it| *it), &[ours], (peer, &[theirs]), goal));
+    };
+    let disk = disk_rate(mib.min(2 << 10))?;
+    let mut volume = CreatedVolume::new(Cluster::of_members(0)?, copies, mib, "")?;
+    let fill = ("first fill", volume.fill(mib)?);
+    print(fill.0, "MiB/s", fill.1, ("its share of the disk", disk / copies as f64), AtLeast(0.85));
+    compare_ranges(&volume, &format!("{copies} copies"), mib, AtLeast(0.9))?;
+
+    begin_resync(&mut volume)?;
+    let idle = resync_rate(&volume)?;
+    print("resync, idle", "MiB/s", idle, fill, AtLeast(0.8));
+    volume.wait_until_redundant()?;
+
+    let alone = volume.run(Load { seconds: 2, ..COMMITS })?.per_second;
+    begin_resync(&mut volume)?;
+    let (resync, commits) = resync_beside_commits(&volume)?;
+    print("resync beside commits", "MiB/s", resync, fill, AtLeast(0.4));
+    print("commits beside a resync", RATE.0, commits, ("no resync", alone), AtLeast(0.5));
+    volume.wait_until_redundant()?;
+
+    let recovery = recovery_seconds(&mut volume)?;
+    print_seconds(&format!("{copies} copies: redundant after a crash"), recovery, AtMost(RECOVERY_SECONDS_MAX));
+    if copies == 2 {
+        let link = network.delay([0, 1].map(|node| member_address(0, node)), PORT, DELAY)?;
+        begin_resync(&mut volume)?;
+        ensure!(link.connections.load(Relaxed) > 0, "the resync does not use the delayed link");
+        print("resync, 50 ms round trip", "MiB/s", resync_rate(&volume)?, ("no delay", idle), ReportOnly);
+    }
+    Ok(())
+}
+
+/// Measures a volume of 1 TiB that is nearly unwritten, within and beyond what its activity log can cover.
+pub(crate) fn sparse() -> Result<()> {
+    heading(COLUMNS);
+    isolated(|_| {
+        let (xfs, cluster) = (Xfs::new()?, Cluster::of_members(0)?);
+        cluster.run_cli(0, &format!("pool create xfs --dir {}", xfs.path()?.join("pool").display()))?;
+        let mut volume = CreatedVolume::new(cluster, 2, 1 << 20, "--pool xfs")?;
+        compare_ranges(&volume, "first 128 GiB", 128 << 10, ReportOnly)?;
+        compare_ranges(&volume, "1 TiB", volume.mib, ReportOnly)?;
+        print_seconds("1 TiB: redundant after a crash", recovery_seconds(&mut volume)?, AtMost(RECOVERY_SECONDS_MAX));
+        volume.cluster.run_cli(volume.secondary(), "invalidate data")?;
+        ensure!(poll(TIMEOUT, || Ok(volume.out_of_sync_mib()? > 0.0))?, "the resync does not start");
+        println!("| 1 TiB: full resync | MiB/s | {} |  |  |  |  |", format_number(resync_rate(&volume)?));
+        Ok(())
+    })
+}
+
+/// Compares the CPU time of a created pair with that of one with `tls=no`.
+pub(crate) fn tls() -> Result<()> {
+    heading(COLUMNS);
+    isolated(|_| {
+        let mib = setting("SHIMAI_BENCH_MIB", 256)?.min(256) as u64;
+        let create = |subnet, options| {
+            let mut volume = CreatedVolume::new(Cluster::of_members(subnet)?, 2, mib, options)?;
+            volume.fill(mib).map(|_| volume)
+        };
+        let volumes = [create(0, "")?, create(1, "tls=no")?];
+        for load in [QUEUED, Load { depth: 1, ..QUEUED }, Load::LONG_WRITE] {
+            let [with, without] = rounds(|side| volumes[side].run(load))?;
+            println!("{}", row(&load.to_string(), CPU, &with, ("`tls=no`", &without), AtMost(1.25)));
+        }
+        Ok(())
+    })
+}
+
+fn print_seconds(job: &str, seconds: f64, goal: Goal) {
+    println!("| {job} | seconds | {} |  |  |  | {} |", format_number(seconds), goal.judge(seconds));
+}
+
+/// The MiB/s of filling a preallocated file, on the disk that the copies share.
+fn disk_rate(mib: u64) -> Result<f64> {
+    let directory = Store::Direct.temporary_directory()?;
+    let file = directory.path().join("image").display().to_string();
+    output(Command::new("fallocate").args(["--length", &format!("{mib}M"), &file]))?;
+    write_sequentially(&file, mib, 1)
+}
+
+/// Compares random writes to the first `mib` MiB with those to the first 256 MiB, after a warm-up.
+fn compare_ranges(volume: &CreatedVolume, name: &str, mib: u64, goal: Goal) -> Result<()> {
+    let wide = |load| Load { range_bytes: mib << 20, ..load };
+    volume.run(Load { seconds: 3, ..wide(QUEUED) })?;
+    for (job, load) in [("random write 4 KiB, depth 32", QUEUED), ("commits", COMMITS)] {
+        let [all, start] = rounds(|side| volume.run([wide(load), load][side]))?;
+        println!("{}", row(&format!("{name}: {job}"), RATE, &all, ("first 256 MiB", &start), goal));
+    }
+    Ok(())
+}
+
+/// Has a Secondary miss writes, and returns when its resync has begun.
+fn begin_resync(volume: &mut CreatedVolume) -> Result<()> {
+    let away = volume.secondary();
+    volume.cluster.kill(away)?;
+    volume.fill(MISSED_MIB.min(volume.mib))?;
+    let missed = volume.out_of_sync_mib()?;
+    volume.cluster.restart(away)?;
+    ensure!(poll(TIMEOUT, || Ok(volume.out_of_sync_mib()? < missed))?, "the resync does not start");
+    Ok(())
+}
+
+/// The MiB/s of a running resync, from now on.
+fn resync_rate(volume: &CreatedVolume) -> Result<f64> {
+    let (before, began) = (volume.out_of_sync_mib()?, Instant::now());
+    ensure!(before > 0.0, "the resync was too short to measure; raise SHIMAI_BENCH_MIB");
+    let mut left = before;
+    poll(RESYNC_TIME_MAX, || {
+        left = volume.out_of_sync_mib()?;
+        Ok(left == 0.0)
+    })?;
+    Ok((before - left) / began.elapsed().as_secs_f64())
+}
+
+/// The MiB/s of a running resync beside a client that commits, and that client's writes per second.
+fn resync_beside_commits(volume: &CreatedVolume) -> Result<(f64, f64)> {
+    let is_done = AtomicBool::new(false);
+    let commit = || {
+        let mut turns = vec![volume.run(COMMITS)?.per_second];
+        while !is_done.load(Relaxed) {
+            turns.push(volume.run(COMMITS)?.per_second);
+        }
+        // The resync ended during the last turn.
+        turns.truncate((turns.len() - 1).max(1));
+        anyhow::Ok(turns.iter().sum::<f64>() / turns.len() as f64)
+    };
+    std::thread::scope(|scope| {
+        let client = scope.spawn(commit);
+        let rate = resync_rate(volume);
+        is_done.store(true, Relaxed);
+        Ok((rate?, client.join().expect("the client does not panic")?))
+    })
+}
+
+/// Kills a Primary that has been idle, and returns the time from its restart until every copy is in sync.
+#[expect(clippy::disallowed_methods, reason = "the idle time is part of the scenario")]
+fn recovery_seconds(volume: &mut CreatedVolume) -> Result<f64> {
+    volume.run(Load { range_bytes: u64::MAX, seconds: 2, ..QUEUED })?;
+    std::thread::sleep(Duration::from_secs(setting("SHIMAI_BENCH_IDLE_SECONDS", IDLE_SECONDS)? as u64));
+    let crashed = volume.primary;
+    volume.cluster.kill(crashed)?;
+    volume.find_primary()?;
+    ensure!(poll(TIMEOUT, || Ok(!volume.is_redundant()?))?, "the crashed copy stays in the in-sync set");
+    seconds(|| volume.cluster.restart(crashed).and_then(|()| volume.wait_until_redundant()))
+}
