@@ -40,7 +40,7 @@ fn links_lead_to_files_and_headings() {
             .replace(' ', "-")
             .replace(|it: char| !it.is_alphanumeric() && it != '-', "")
     };
-    let pages = sources("docs", "md").into_iter().map(|(path, _)| path);
+    let pages = sources("docs", "md").into_iter().chain(sources("benches", "md")).map(|(path, _)| path);
     let top_level = fs::read_dir(root()).expect("the repository is readable").map(|entry| entry.unwrap().path());
     let top_level = top_level.filter(|path| path.extension().is_some_and(|it| it == "md"));
     let mut broken = Vec::new();

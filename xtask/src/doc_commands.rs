@@ -43,7 +43,9 @@ fn check_command(line: &str, tests: &str) -> Result<()> {
 #[test]
 fn steps_tests_and_variables_that_the_pages_name_are_there() {
     let tests = ["tests", "xtask/src/bench"].map(|it| text_of(it.as_ref(), "rs")).concat();
-    let pages = ["README.md", "README.ja.md", "ARCHITECTURE.md", "docs"].map(|it| text_of(it.as_ref(), "md")).concat();
+    let pages = ["README.md", "README.ja.md", "ARCHITECTURE.md", "benches", "docs"]
+        .map(|it| text_of(it.as_ref(), "md"))
+        .concat();
     let lines: Vec<&str> = pages.split(['`', '\n']).filter(|it| it.contains("cargo ")).collect();
     assert!(lines.len() > 30, "{lines:?}");
     let errors = lines.iter().filter_map(|line| Some(format!("{line}: {}", check_command(line, &tests).err()?)));

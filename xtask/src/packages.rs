@@ -166,6 +166,8 @@ const START_POLICY: &str = "/usr/sbin/policy-rc.d";
 
 /// Packages whose daemons would run from the next boot on, as a cluster of one or with an open port.
 const DAEMONS: &[(&str, &str)] = &[
+    ("ceph-mon", "ceph.target"),
+    ("ceph-mon", "rbdmap"),
     ("corosync", "corosync"),
     ("pacemaker", "pacemaker"),
     ("pcs", "pcsd"),

@@ -1,4 +1,4 @@
-//! Formats the results as the Markdown table of `docs/guide/performance.md`.
+//! Formats the results as the Markdown table of `benches/README.md`.
 
 use super::guest::Cost;
 

@@ -1,46 +1,44 @@
-//! Draws the chart of the performance page from the tables on that page, so that each figure is entered once.
+//! Draws the chart of the performance page from the tables of results, so that each figure is entered once.
 
 mod svg;
 mod tables;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use std::fs;
+use std::path::Path;
 
 const PAGE: &str = "docs/guide/performance.md";
 const CHART: &str = "docs/guide/performance.svg";
 
-/// The benchmarks in the chart. Each is the first table after the mention of its command in a section. One that the
-/// page does not mention is left out.
-const COMMANDS: [&str; 2] = ["cargo xtask bench build mirror", "cargo xtask bench kernel-bench"];
+/// The benchmarks in the chart, by page and command. Each is the first table after its command in a section.
+const TABLES: [(&str, &str); 2] =
+    [(PAGE, "cargo xtask bench build ceph"), ("benches/README.md", "cargo xtask bench kernel-bench")];
 
-/// Writes the chart for the current text of the page.
+/// Writes the chart for the current text of the pages.
 pub(crate) fn update() -> Result<()> {
-    let page = fs::read_to_string(PAGE).with_context(|| format!("cannot read {PAGE}"))?;
-    fs::write(CHART, draw(&page)?).with_context(|| format!("cannot write {CHART}"))?;
+    fs::write(CHART, draw(Path::new("."))?).with_context(|| format!("cannot write {CHART}"))?;
     println!("wrote {CHART}");
     Ok(())
 }
 
-fn draw(page: &str) -> Result<String> {
-    ensure!(COMMANDS.iter().any(|it| page.contains(it)), "{PAGE} mentions none of the commands {COMMANDS:?}");
-    let tables: Result<Vec<_>> =
-        COMMANDS.iter().filter(|it| page.contains(**it)).map(|command| tables::find(page, command)).collect();
-    Ok(svg::draw(&tables.with_context(|| format!("cannot draw the chart from {PAGE}"))?))
+fn draw(root: &Path) -> Result<String> {
+    let table = |(page, command): (&str, &str)| {
+        let text = fs::read_to_string(root.join(page)).with_context(|| format!("cannot read {page}"))?;
+        tables::find(&text, command).with_context(|| format!("cannot draw the chart from {page}"))
+    };
+    Ok(svg::draw(&TABLES.into_iter().map(table).collect::<Result<Vec<_>>>()?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::Path;
 
     #[test]
     fn committed_chart_matches_the_page() {
-        let read = |path| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)).unwrap();
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let read = |path| fs::read_to_string(root.join(path)).unwrap();
         let page = read(PAGE);
         assert!(page.contains("](performance.svg)"), "{PAGE} does not show the chart");
-        assert!(
-            draw(&page).unwrap() == read(CHART),
-            "{CHART} differs from the tables of {PAGE}; run `cargo xtask chart`"
-        );
+        assert!(draw(&root).unwrap() == read(CHART), "{CHART} differs from its tables; run `cargo xtask chart`");
     }
 }
