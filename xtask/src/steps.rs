@@ -275,6 +275,11 @@ pub(crate) const FULL: &[Step] = &[
             environment: &[("SHIMAI_FAILOVER_RUNS", "100")],
         },
     },
+    cargo(
+        "saturation",
+        "saturated disks, links and CPUs cause no failover (SHIMAI_SATURATION_SECONDS)",
+        &["test", "--locked", "--release", "--test=cluster", "saturation::", "--", "--ignored", "--nocapture"],
+    ),
     Step {
         name: "torture",
         heading: "real daemons on disks that lose power (SHIMAI_TORTURE_SECONDS in each of SHIMAI_TORTURE_CLUSTERS)",
@@ -384,6 +389,11 @@ pub(crate) const BENCH: &[Step] = &[
     function("watching", "the cost of health checks and scrapes", monitoring::monitoring),
     function("configuration", "990 services and 2,000 constraints beside a volume", configuration::configuration),
     function("volumes", "volume create, the pause of a snapshot, and the failover of 100 volumes", volumes::volumes),
+    cargo(
+        "stalls",
+        "how long writes pause when a part hangs, is slow or is far away",
+        &["test", "--locked", "--release", "--test=cluster", "stall_times::", "--", "--ignored", "--nocapture"],
+    ),
     KERNEL_BENCH,
     cargo("criterion", "parts of the product, one at a time", &["bench", "--locked"]),
 ];

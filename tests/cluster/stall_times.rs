@@ -1,0 +1,175 @@
+//! Measures how long each fault delays the writes to a volume with default options: `cargo xtask bench stalls`.
+//!
+//! A time runs from the fault to the end of the last pause. Times are printed and not asserted, because they depend on
+//! the machine's load. `SHIMAI_STALL_FAULT` chooses the rows that contain its text.
+
+use crate::faulty_pool::FaultyPool;
+use crate::harness::wait::until;
+use crate::lab::{WAIT_TIMEOUT, spawn_with_input};
+use crate::member_faults::{DistantLink, StateDisk};
+use crate::operations::BackgroundProcess;
+use crate::pause;
+use crate::volume_lab::{ALL_NAMES, VolumeLab};
+use crate::writer::Writer;
+use std::time::{Duration, Instant};
+
+/// A longer time between two acknowledgements counts as a pause.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+/// A measurement ends after this long without a pause.
+const STEADY: Duration = Duration::from_secs(4);
+
+/// The leader, unless a fault needs another one.
+const SECONDARY: usize = 0;
+const PRIMARY: usize = 1;
+
+/// Injects a fault into a volume with this many copies, and returns the time until writes continue.
+type Measurement = fn(usize) -> Duration;
+
+/// The fault, the target in seconds, and the measurement.
+const FAULTS: &[(&str, f32, Measurement)] = &[
+    ("The Primary's disk hangs", 10.0, |copies| disk_fault(copies, PRIMARY, FaultyPool::hang)),
+    ("A Secondary's disk hangs", 5.0, |copies| disk_fault(copies, SECONDARY, FaultyPool::hang)),
+    ("A Secondary's link drops large packets", 5.0, |copies| fault(copies, |lab| lab.drop_large_packets(SECONDARY))),
+    ("The Primary's disk takes 0.5 s per request", 30.0, |copies| disk_fault(copies, PRIMARY, slow_down)),
+    ("A Secondary's disk takes 0.5 s per request", 30.0, |copies| disk_fault(copies, SECONDARY, slow_down)),
+    ("One replication link is cut", 3.0, |copies| fault(copies, |lab| lab.cut_replication(SECONDARY))),
+    ("The Primary loses all replication links", 5.0, |copies| fault(copies, |lab| lab.cut_replication(PRIMARY))),
+    ("The state disk of a Primary and leader hangs", 5.0, state_disk_hangs),
+    ("No quorum for 5 s; the client gets no error", f32::INFINITY, quorum_is_lost),
+    ("The Primary dies; a needed voter is 55 ms away", 4.0, |copies| distant_voter(copies, 55)),
+    ("The Primary dies; a needed voter is 250 ms away", 4.0, |copies| distant_voter(copies, 250)),
+    ("The Primary dies during `volume grow`", 3.0, power_loss_during_growth),
+    ("The Primary loses power", 2.5, |copies| fault(copies, cut_power)),
+    ("The Primary and leader loses power", 2.5, leader_loses_power),
+];
+
+/// Creates the volume, serves it on [`PRIMARY`], and starts the client.
+fn serve(lab: &VolumeLab, copies: usize) -> Writer {
+    lab.ok(0, &format!("volume create data --size 64M --nodes {}", ALL_NAMES[..copies].join(",")));
+    lab.wait_until_idle();
+    lab.ok(0, &format!("resource move data-clone {} --promoted --wait", ALL_NAMES[PRIMARY]));
+    lab.ok(0, "resource clear data-clone");
+    lab.wait_until_idle();
+    let writer = lab.writer("data");
+    writer.wait_for(2000, WAIT_TIMEOUT);
+    writer
+}
+
+/// Returns the time from the start of `inject` to the end of the last pause.
+fn stall(writer: &Writer, inject: impl FnOnce() + Send) -> Duration {
+    std::thread::scope(|scope| {
+        let started = Instant::now();
+        scope.spawn(inject);
+        let (mut count, mut last_write, mut resumed) = (writer.acknowledged(), started, started);
+        while last_write - resumed < STEADY {
+            assert!(started.elapsed() < WAIT_TIMEOUT, "the writes still pause after {WAIT_TIMEOUT:?}");
+            pause(Duration::from_millis(5));
+            if writer.acknowledged() > count {
+                let now = Instant::now();
+                if now - last_write > PAUSE_MIN {
+                    resumed = now;
+                }
+                (count, last_write) = (writer.acknowledged(), now);
+            }
+        }
+        resumed - started
+    })
+}
+
+fn cut_power(lab: &mut VolumeLab) {
+    lab.network.unplug(PRIMARY);
+    lab.kill(PRIMARY);
+}
+
+fn slow_down(pool: &FaultyPool) {
+    pool.delay(Duration::from_millis(500));
+}
+
+fn fault(copies: usize, inject: fn(&mut VolumeLab)) -> Duration {
+    let mut lab = VolumeLab::new();
+    stall(&serve(&lab, copies), || inject(&mut lab))
+}
+
+fn leader_loses_power(copies: usize) -> Duration {
+    let mut lab = VolumeLab::new();
+    lab.elect(PRIMARY);
+    stall(&serve(&lab, copies), || cut_power(&mut lab))
+}
+
+fn disk_fault(copies: usize, side: usize, inject: fn(&FaultyPool)) -> Duration {
+    let lab = VolumeLab::new();
+    let pool = FaultyPool::on(&lab, side);
+    let writer = serve(&lab, copies);
+    inject(&pool);
+    stall(&writer, || ())
+}
+
+fn state_disk_hangs(copies: usize) -> Duration {
+    let mut lab = VolumeLab::new();
+    let disk = StateDisk::new(&mut lab, PRIMARY);
+    lab.elect(PRIMARY);
+    stall(&serve(&lab, copies), || {
+        disk.hang();
+        // An idle member does not use the disk.
+        lab.node(SECONDARY).shimai(&["--timeout", "1", "node", "attribute", ALL_NAMES[SECONDARY], "rack=1"]);
+    })
+}
+
+fn quorum_is_lost(copies: usize) -> Duration {
+    let lab = VolumeLab::new();
+    let writer = serve(&lab, copies);
+    let time = stall(&writer, || {
+        (0..lab.nodes.len()).for_each(|side| lab.network.drop_at(side, &[]));
+        pause(Duration::from_secs(5));
+        lab.network.heal();
+    });
+    assert_eq!(writer.sessions(), 1, "the client got an error");
+    time
+}
+
+/// The voters are the Primary, which leads, a Secondary, and a distant node without a copy.
+fn distant_voter(copies: usize, round_trip_ms: u64) -> Duration {
+    let mut lab = VolumeLab::with_nodes(copies + 1);
+    lab.elect(PRIMARY);
+    for name in &ALL_NAMES[2..copies] {
+        lab.ok(PRIMARY, &format!("quorum votes {name} 0"));
+    }
+    let writer = serve(&lab, copies);
+    let _link = DistantLink::new(&lab.network, copies, Duration::from_millis(round_trip_ms));
+    lab.wait_for_output(SECONDARY, "quorum status", &format!("{} has a round trip of", ALL_NAMES[copies]));
+    stall(&writer, || cut_power(&mut lab))
+}
+
+/// The power fails as soon as the Primary has the new size.
+fn power_loss_during_growth(copies: usize) -> Duration {
+    let mut lab = VolumeLab::new();
+    let writer = serve(&lab, copies);
+    let grow = ["volume", "grow", "data", "--size", "2G"];
+    let _command = BackgroundProcess(spawn_with_input(lab.node(SECONDARY), &grow, ""));
+    until("the volume has grown", WAIT_TIMEOUT, || match lab.status(PRIMARY, "data")?.volumes[0].size_sectors * 512 {
+        bytes if bytes == 2 << 30 => Ok(()),
+        bytes => Err(format!("{bytes} bytes")),
+    });
+    stall(&writer, || cut_power(&mut lab))
+}
+
+#[test]
+#[ignore = "a benchmark; `cargo xtask bench stalls` runs it"]
+fn writes_continue_after_each_fault() {
+    let chosen = std::env::var("SHIMAI_STALL_FAULT").unwrap_or_default();
+    let mut table = "| Fault | Two copies | Three | Target |\n|---|---|---|---|\n".to_owned();
+    let mut failures = 0;
+    for &(name, target, measure) in FAULTS.iter().filter(|(name, ..)| name.contains(&chosen)) {
+        let times = [2, 3].map(|copies| std::thread::spawn(move || measure(copies).as_secs_f32())).map(|it| it.join());
+        failures += times.iter().filter(|time| time.is_err()).count();
+        let [two, three] = times.map(|time| match time {
+            Ok(seconds) => format!("{seconds:.1} s{}", if seconds > target { " **missed**" } else { "" }),
+            Err(_) => "**failed**".into(),
+        });
+        let target = if target.is_finite() { format!("{target} s") } else { String::new() };
+        println!("{name}: {two}, {three}");
+        table += &format!("| {name} | {two} | {three} | {target} |\n");
+    }
+    println!("\n{table}");
+    assert_eq!(failures, 0);
+}
