@@ -7,7 +7,7 @@ use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
 use crate::snapshots::Xfs;
 use crate::volume_lab::{ALL_NAMES, VolumeLab, items};
-use crate::writer::{Writer, local_connector};
+use crate::writer::Writer;
 use serde_json::Value;
 use std::fs;
 
@@ -17,14 +17,6 @@ const MIB: u64 = 1 << 20;
 const CREATE: &str = "volume create data --size 4M c-min-rate=0 resync-rate=50M";
 
 impl VolumeLab {
-    /// Starts a client that writes to `data` on whichever node serves it.
-    fn writer(&self) -> Writer {
-        let connectors = (0..self.nodes.len()).map(|side| local_connector(self.socket(side, "data")));
-        let writer = Writer::start(connectors.collect(), 1);
-        writer.wait_for(50, WAIT_TIMEOUT);
-        writer
-    }
-
     /// Waits until `data` is ready with copies on exactly these nodes, and returns its description.
     fn wait_for_copies(&self, nodes: &str) -> Value {
         until(&format!("data is ready on {nodes}"), WAIT_TIMEOUT, || {
@@ -81,7 +73,7 @@ fn three_copies_stay_redundant_after_a_failover_and_refuse_bad_changes() {
         lab.assert_refused(0, line, expected);
     }
     assert_eq!(lab.ok(0, "adjust --dry-run data"), "");
-    let writer = lab.writer();
+    let writer = lab.writer("data");
     let lost = lab.primary("data");
     let survivor = (lost + 1) % 3;
     lab.kill(lost);
@@ -101,7 +93,7 @@ fn three_copies_stay_redundant_after_a_failover_and_refuse_bad_changes() {
 fn force_on_a_primary_below_the_minimum_names_the_option_that_resumes_writes() {
     let lab = VolumeLab::new();
     lab.ok(0, &format!("{CREATE} --copies 3"));
-    let (primary, writer) = (lab.primary("data"), lab.writer());
+    let (primary, writer) = (lab.primary("data"), lab.writer("data"));
     (1..3).for_each(|other| drop(lab.ok((primary + other) % 3, "detach data")));
     lab.wait_for_output(primary, "why data", "fewer than 2 copies are in sync and reachable");
     lab.assert_refused(primary, "primary --force --yes data", "next: shimai volume set data quorum=off");
@@ -139,7 +131,7 @@ fn three_copies_are_grown_rolled_back_cloned_and_repaired() {
 fn pair_gains_moves_and_loses_a_copy_under_load_and_becomes_a_pair_again() {
     let lab = VolumeLab::with_nodes(4);
     lab.ok(0, &format!("{CREATE} --nodes alpha,bravo"));
-    let writer = lab.writer();
+    let writer = lab.writer("data");
     lab.ok(3, "volume add-copy data charlie");
     lab.move_to(0);
     writer.wait_for(50, WAIT_TIMEOUT);
@@ -188,7 +180,7 @@ fn copies_of_a_lost_node_are_rebuilt_on_a_spare_one() {
     lab.ok(0, &format!("{CREATE} rebuild-after=2s --nodes alpha,bravo,delta"));
     lab.ok(0, "volume create pair --size 2M --nodes alpha,delta");
     lab.fill("pair", 7);
-    let writer = lab.writer();
+    let writer = lab.writer("data");
     lab.kill(3);
     lab.wait_for_copies("alpha bravo charlie");
     lab.wait_for_output(0, "status", "up to date on [ alpha ]");
@@ -227,7 +219,7 @@ fn asynchronous_copy_lags_keeps_an_image_during_its_resync_and_takes_over() {
     lab.wait_for_output(0, "timeline -1", "snapshot before-resync-charlie of data deleted");
 
     lab.fill("data", 0);
-    let writer = lab.writer();
+    let writer = lab.writer("data");
     assert!(lab.ok(0, "snapshot create data near").contains("its copy is asynchronous"));
     lab.ok(0, "constraint location rule data-clone score=-INFINITY role=Promoted id=home #uname eq charlie");
     lab.assert_refused(0, "volume move-site data charlie", "next: shimai constraint remove home");
@@ -261,7 +253,7 @@ fn diskless_host_runs_a_service_and_is_removed_while_it_serves() {
     lab.ok(0, &format!("{CREATE} --nodes alpha,bravo"));
     lab.ok(0, "resource create app exec monitor=true --with data");
     lab.ok(0, "volume add-copy data charlie --diskless");
-    let writer = lab.writer();
+    let writer = lab.writer("data");
     lab.move_to(2);
     lab.wait_for_output(0, "status app", "Started charlie");
     lab.wait_for_copies("alpha bravo");
@@ -307,7 +299,7 @@ fn adopted_pair_keeps_its_metadata_when_it_gains_a_copy_and_is_adopted_again_wit
     lab.nodes.iter().for_each(|node| fs::write(node.config(), &text).unwrap());
     lab.ok(0, "volume delete data --keep-disks --yes");
     lab.ok(0, "resource create data volume promotable --wait");
-    let writer = lab.writer();
+    let writer = lab.writer("data");
     lab.ok(1, "volume adopt data");
     lab.wait_for_copies("alpha bravo charlie");
     assert!(lab.ok(1, "volume remove-copy data alpha").contains("kept the disk"));
