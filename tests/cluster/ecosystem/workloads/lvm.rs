@@ -93,6 +93,7 @@ impl Cluster {
     fn exercise(&self, volume: &str, grown_mib: u64) {
         self.io(volume, "write -P 1 0 64k");
         self.sh(&format!("shimai snapshot create {volume} first && shimai volume grow {volume} --size {grown_mib}M"));
+        self.io(volume, &format!("read -P 0 8M {}M", grown_mib - 8));
         self.io(volume, "write -P 2 0 64k");
         self.io(volume, &format!("write -P 2 {}M 64k", grown_mib - 1));
         self.assert_snapshot_has(volume, 1);
