@@ -185,9 +185,6 @@ impl Resource {
     pub fn handle(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         self.out.now = now;
         std::mem::swap(&mut self.out.actions, actions);
-        if self.may_start_work(&event) {
-            self.wake_progress();
-        }
         self.dispatch(event);
         self.settle();
         std::mem::swap(&mut self.out.actions, actions);
@@ -204,12 +201,15 @@ impl Resource {
     ) {
         self.out.now = now;
         std::mem::swap(&mut self.out.actions, actions);
-        requests.into_iter().for_each(|request| self.on_request(request));
+        requests.into_iter().for_each(|request| self.dispatch(Event::Request(request)));
         self.settle();
         std::mem::swap(&mut self.out.actions, actions);
     }
 
     fn dispatch(&mut self, event: Event) {
+        if self.may_start_work(&event) {
+            self.wake_progress();
+        }
         match event {
             Event::Request(request) => self.on_request(request),
             Event::Command { id, command } => self.on_command(id, command),
