@@ -166,12 +166,19 @@ impl Monitor {
 
     /// True if the minimum of in-sync copies other than `copy` make progress and pass `test`.
     fn has_witnesses(&self, copy: usize, test: impl Fn(&History) -> bool) -> bool {
+        self.count_better(copy, &test).0 >= self.minimum
+    }
+
+    /// The number of other copies that make progress and pass `test`: those that are in sync, and all.
+    fn count_better(&self, copy: usize, test: &impl Fn(&History) -> bool) -> (usize, usize) {
         let others = self.copies.iter().enumerate().filter_map(|(other, it)| it.as_ref().filter(|_| other != copy));
-        let is_witness = |it: &&History| {
+        let is_better = |it: &&History| {
             let makes_progress = it.suspect_for.is_zero() && it.unchanged_for.iter().all(|time| *time < STALL_SUSPECT);
-            it.sample.is_in_sync && (makes_progress && test(it) || Mutant::JudgeWithoutComparison.active())
+            makes_progress && test(it) || Mutant::JudgeWithoutComparison.active()
         };
-        others.filter(is_witness).count() >= self.minimum
+        others
+            .filter(is_better)
+            .fold((0, 0), |(in_sync, all), it| (in_sync + usize::from(it.sample.is_in_sync), all + 1))
     }
 
     /// True if a disk may be faulty, so that all copies must be probed.
@@ -197,7 +204,11 @@ impl Monitor {
             other.sample.probe.is_some()
                 && other.sample.disk.is_some_and(|it| it.peak.max(it.stall) <= stall / HUNG_FACTOR)
         };
-        if stall >= limit && history.suspect_for >= STALL_SUSPECT && self.has_witnesses(copy, is_faster) {
+        // A hung peer blocks the resync that would replace it. It is disconnected for that, and stays in the in-sync set meanwhile.
+        let (in_sync, all) = self.count_better(copy, &is_faster);
+        let is_replaceable =
+            in_sync >= self.minimum || history.sample.link.is_some() && in_sync > 0 && all >= self.minimum;
+        if stall >= limit && history.suspect_for >= STALL_SUSPECT && is_replaceable {
             return Some(CopyFault::DiskHung);
         }
         let is_good = |other: &History| other.sample.probe.is_some() && other.slow_windows == 0;

@@ -426,7 +426,9 @@ impl Simulation {
             let state = &mut self.hosts[host];
             let Some(replica) = state.replica.as_mut().filter(|it| !it.holds[volume]) else { continue };
             let is_bare = replica.disk(volume) == DiskState::Diskless && replica.resource.role() != Role::Primary;
-            if is_bare && state.definition.has_copy(NAMES[host]) && state.storage.is_available(volume) {
+            // The engine tests the speed of a disk before it attaches it again.
+            let is_fast = self.now >= state.storage.slow_until;
+            if is_bare && is_fast && state.definition.has_copy(NAMES[host]) && state.storage.is_available(volume) {
                 replica.holds[volume] = true;
                 let facts = state.storage.facts(volume);
                 self.command(host, Command::Attach { volume, facts }, AfterReply::Nothing);

@@ -289,7 +289,10 @@ impl<'a> Primary<'a> {
     /// reply gate, and would only remove a copy that can take over.
     fn failed_member(&self, failed: &[&'a str]) -> Option<&'a str> {
         let minimum = if Mutant::DropBelowMinimum.active() { 1 } else { self.minimum() };
-        failed.first().copied().filter(|_| self.record.counted.len() - failed.len() >= minimum)
+        // When all links fail, their timeouts end one after the other.
+        let away =
+            self.other_members().filter(|node| failed.contains(node) || self.state_of(node) == CopyState::Disconnected);
+        failed.first().copied().filter(|_| self.record.counted.len() - away.count() >= minimum)
     }
 
     /// A member that is leaving or in another site, once the copies that stay reach the minimum without it.

@@ -7,6 +7,7 @@ use crate::model::copies::CopyFault::{DiskHung, DiskSlow, LinkSilent, LinkStalle
 type Behaviour = fn(&mut Sample, Duration);
 
 const HEALTHY: Behaviour = |_, _| {};
+const RESYNCING: Behaviour = |it, _| it.is_in_sync = false;
 const HUNG: Behaviour = |it, time| it.disk = Some(DiskTimes { stall: time, ..DiskTimes::default() });
 const SLOW: Behaviour = |it, time| it.disk = Some(saturated(time, 500));
 
@@ -51,9 +52,16 @@ fn no_disk_is_named_without_the_minimum_of_witnesses() {
         assert_eq!(verdict([bad; 3], 1), None);
         assert_eq!(verdict([HEALTHY, HEALTHY, bad], 3), None);
         assert_eq!(verdict([HEALTHY, bad, bad], 2), None);
-        assert_eq!(verdict([HEALTHY, |it, _| it.is_in_sync = false, bad], 2), None);
+        assert_eq!(verdict([bad, RESYNCING, HEALTHY], 2), None);
+        assert_eq!(verdict([RESYNCING, RESYNCING, bad], 1), None);
         assert_eq!(verdict([HEALTHY, |it, _| it.probe = None, bad], 2), None);
     }
+}
+
+#[test]
+fn resync_target_can_replace_a_hung_peer_but_not_a_slow_one() {
+    assert_eq!(verdict([HEALTHY, RESYNCING, HUNG], 2), Some((2, DiskHung, 3000)));
+    assert_eq!(verdict([HEALTHY, RESYNCING, SLOW], 2), None);
 }
 
 #[test]

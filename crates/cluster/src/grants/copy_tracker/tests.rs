@@ -115,6 +115,15 @@ fn no_failed_member_is_dropped_while_the_others_are_below_the_minimum() {
 }
 
 #[test]
+fn no_member_is_dropped_while_another_is_about_to_fail() {
+    let mut fixture = Fixture::new("a b c", 2, "a b c");
+    fixture.set("b", Disconnected);
+    fixture.settle();
+    fixture.set("c", Disconnected);
+    assert_eq!(fixture.after(LEASE / 2), "");
+}
+
+#[test]
 fn member_with_an_unusable_disk_is_dropped_below_the_minimum() {
     let mut fixture = Fixture::new("a b c", 2, "a b");
     fixture.set("b", Unusable);
