@@ -131,10 +131,14 @@ fn report_for_check(common: &Common, resource: &str) -> anyhow::Result<Report> {
 fn request_report(common: &Common, resource: Option<&str>, timeout: Duration) -> anyhow::Result<FullReport> {
     let (request, timeout) =
         (Request::new(Verb::Report, resource), common.timeout.map_or(timeout, Duration::from_secs));
-    match collect_responses(&common.socket(), request, timeout)?.first() {
-        Some(Response::Text(text)) => serde_json::from_str(text).context("cannot decode shimaid's report"),
-        _ => anyhow::bail!("shimaid sent no report"),
+    let mut json = String::new();
+    for response in collect_responses(&common.socket(), request, timeout)? {
+        if let Response::Text(part) = response {
+            json += &part;
+        }
     }
+    anyhow::ensure!(!json.is_empty(), "shimaid sent no report");
+    serde_json::from_str(&json).context("cannot decode shimaid's report")
 }
 
 fn update_track_file(path: &Path, evaluate: impl Fn() -> Option<String>) -> anyhow::Result<u8> {

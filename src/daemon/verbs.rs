@@ -68,14 +68,7 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
         Verb::DiskOptions | Verb::NetOptions | Verb::ResourceOptions | Verb::PeerDeviceOptions => {
             options::change(node, request, out).await?;
         }
-        Verb::Report => {
-            // `shimai check` names its resource, and must not wait for the warnings of other members.
-            let json = match request.resource.is_some() {
-                true => serde_json::to_string(&*collector::report(node, Duration::ZERO).await),
-                false => serde_json::to_string(&super::health::report_for_admin(node).await),
-            };
-            out.send(Response::Text(json.expect("a report has only string keys"))).await;
-        }
+        Verb::Report => super::health::send_report(node, request.resource.is_some(), out).await,
         Verb::DrillPassed => collector::record_drill(node).await,
         Verb::Version if request.options.json => out.send(io_backend::describe(node).await).await,
         Verb::Version => out.send(Response::Text(format!("shimaid {}", env!("CARGO_PKG_VERSION")))).await,

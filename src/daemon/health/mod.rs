@@ -18,8 +18,11 @@ pub(super) use self::preview::preview;
 use super::collector::{self, REPORT_CACHE_TIME};
 use super::member_calls::{self, AskError};
 use super::node::Node;
+use super::server::ReplySink;
+use super::storage_commands::show::send_json;
 use super::storage_status;
 use crate::cluster::report::health::{self, Health, HealthWarning};
+use crate::control::{LINE_BYTES_MAX, Response, encode};
 use crate::io::task::{boxed, spawn, spawn_blocking};
 use crate::manager::Manager;
 use crate::watch::Report;
@@ -107,10 +110,18 @@ pub(super) async fn report(node: &Arc<Node>) -> FullReport {
     complete(node, Report::clone(&report), of_cluster).await
 }
 
-/// The current report with all warnings, for the admin socket.
-pub(super) async fn report_for_admin(node: &Arc<Node>) -> FullReport {
-    let (of_cluster, report) = tokio::join!(cluster_warnings(node, Duration::ZERO), collector::report_for_admin(node));
-    complete(node, report, of_cluster).await
+/// Sends a current report to an admin client. One for `shimai check` does not wait for the cluster's warnings.
+pub(super) async fn send_report(node: &Arc<Node>, is_for_check: bool, out: &ReplySink) {
+    let report = if is_for_check {
+        FullReport::new(collector::report_for_admin(node).await, Vec::new())
+    } else {
+        let (of_cluster, report) =
+            tokio::join!(cluster_warnings(node, Duration::ZERO), collector::report_for_admin(node));
+        complete(node, report, of_cluster).await
+    };
+    // Clients of older releases read only the first response.
+    let whole = Response::Text(serde_json::to_string(&report).expect("a report has only string keys"));
+    if encode(&whole).len() <= LINE_BYTES_MAX { out.send(whole).await } else { send_json(&report, out).await }
 }
 
 async fn complete(node: &Node, report: Report, of_cluster: Option<Vec<HealthWarning>>) -> FullReport {

@@ -35,7 +35,7 @@ pub(super) async fn send(manager: &Arc<Manager>, asks_nodes: bool, out: &ReplySi
 }
 
 /// Sends a value as JSON, in several parts if it is large.
-pub(super) async fn send_json(value: &(impl serde::Serialize + Sync), out: &ReplySink) {
+pub(in crate::daemon) async fn send_json(value: &(impl serde::Serialize + Sync), out: &ReplySink) {
     let json = serde_json::to_string(value).expect("all keys are text");
     for part in parts(&json, PART_BYTES_MAX) {
         out.send(Response::Text(part.to_owned())).await;
