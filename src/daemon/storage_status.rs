@@ -32,7 +32,7 @@ pub(super) async fn status_text(manager: &Arc<Manager>, is_full: bool) -> String
     let mut view = StorageView::default();
     let pools = async {
         view = measured_view(manager).await;
-        view.pool_warnings()
+        online_pool_warnings(manager, &view)
     };
     let health = health::with_pools(manager, pools, None).await;
     let mut sections = vec![manager.status_report_with(is_full, &health).await];
@@ -42,7 +42,14 @@ pub(super) async fn status_text(manager: &Arc<Manager>, is_full: bool) -> String
 
 /// The warnings about the pools of all nodes.
 pub(super) async fn pool_warnings(manager: &Arc<Manager>) -> Vec<HealthWarning> {
-    measured_view(manager).await.pool_warnings()
+    online_pool_warnings(manager, &measured_view(manager).await)
+}
+
+/// An offline node has its own warning.
+fn online_pool_warnings(manager: &Manager, view: &StorageView) -> Vec<HealthWarning> {
+    let state = manager.consensus().latest();
+    let pools = view.pools.iter().filter(|pool| catalog::is_online(&state, &pool.node)).cloned().collect();
+    StorageView { pools, ..StorageView::default() }.pool_warnings()
 }
 
 /// The volumes, and the pools with their current usage. It is empty while the catalog is.

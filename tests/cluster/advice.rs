@@ -3,6 +3,9 @@
 use serde_json::Value;
 
 use crate::faulty_pool::FaultyPool;
+use crate::harness::nbd::Nbd;
+use crate::harness::node::SHIMAI;
+use crate::harness::tools::{run, tool};
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
 use crate::volume_lab::{NAMES, VolumeLab, items};
@@ -37,7 +40,7 @@ fn follow(lab: &VolumeLab, side: usize, source: &str) -> usize {
             }
         }
         until(&format!("data is writable after `{line}`"), WAIT_TIMEOUT, || {
-            let client = crate::harness::nbd::Nbd::open(&lab.socket(lab.primary("data"), "data"), "data");
+            let client = Nbd::open(&lab.socket(lab.primary("data"), "data"), "data");
             client.is_ok_and(|mut client| client.write(0, &[7; 4096]).is_ok()).then_some(()).ok_or("it is not")
         });
     }
@@ -88,6 +91,7 @@ fn lost_node_is_one_cause_and_standby_of_the_last_copy_warns() {
     }
     lab.kill(1);
     lab.wait_for_output(0, "status", "UNCLEAN");
+    lab.wait_for_output(0, "status", "no device can fence bravo");
     lab.ok(0, "property set stonith-enabled=false");
     until("bravo is the only cause", WAIT_TIMEOUT, || {
         // A lease can lapse on a busy machine, which counts as a failure.
@@ -98,6 +102,11 @@ fn lost_node_is_one_cause_and_standby_of_the_last_copy_warns() {
         let is_shown = top.contains("WARNINGS: 1\n") && top.contains("- data, logs: only alpha has");
         (is_grouped && is_shown).then_some(()).ok_or(format!("{health}\n{top}"))
     });
+    for line in ["node standby alpha", "detach data", "shutdown"] {
+        let on_terminal = format!("echo no | script -qec '{SHIMAI} {line}' /dev/null; [ $? = 1 ]");
+        let text = run(tool("sh").args(["-c", &on_terminal]).env("SHIMAI_RUN_DIR", lab.node(0).run_dir()));
+        assert!(text.contains("WARNING: this stops data") && text.contains("nothing was done"), "{line}: {text}");
+    }
     let output = lab.ok(0, "node standby alpha");
     assert!(output.starts_with("WARNING: this stops data, logs: "), "{output}");
 }

@@ -3,6 +3,7 @@
 use super::{HealthWarning, Relation, warning};
 use crate::configuration::Configuration;
 use crate::effective;
+use crate::fencing::coverage::has_device_for;
 use crate::report::forecast::LossRisk;
 use crate::state::ClusterState;
 
@@ -11,7 +12,7 @@ use crate::state::ClusterState;
 /// Other services can be bound to one node on purpose, so only `quorum explain` lists them.
 #[must_use]
 pub fn of_failover(state: &ClusterState, configuration: &Configuration, risks: &[LossRisk]) -> Vec<HealthWarning> {
-    let mut found = of_settings(&state.name, configuration, risks);
+    let mut found = of_settings(state, configuration, risks);
     if risks.is_empty() {
         return found;
     }
@@ -40,10 +41,10 @@ pub fn of_failover(state: &ClusterState, configuration: &Configuration, risks: &
     found
 }
 
-fn of_settings(cluster: &str, configuration: &Configuration, risks: &[LossRisk]) -> Vec<HealthWarning> {
+fn of_settings(state: &ClusterState, configuration: &Configuration, risks: &[LossRisk]) -> Vec<HealthWarning> {
     let mut found = Vec::new();
     let mut warn = |fact: &str, rule: &str, command: &str| {
-        found.push(warning(cluster, fact, rule, command).related(Relation::ClusterFault));
+        found.push(warning(&state.name, fact, rule, command).related(Relation::ClusterFault));
     };
     if configuration.options.is_maintained {
         warn(
@@ -55,7 +56,16 @@ fn of_settings(cluster: &str, configuration: &Configuration, risks: &[LossRisk])
     if configuration.options.is_locked {
         warn("the services are locked", "no service starts or fails over", "shimai service unlock");
     }
-    let nodes: Vec<&str> = risks.iter().filter(|risk| risk.is_unfenceable).map(|risk| risk.node.as_str()).collect();
+    let mut nodes: Vec<&str> = risks.iter().filter(|risk| risk.is_unfenceable).map(|risk| risk.node.as_str()).collect();
+    let members: Vec<String> = state.members.keys().cloned().collect();
+    for (node, _) in state.status.nodes.iter().filter(|(_, known)| known.is_expected && !known.is_member) {
+        if configuration.options.fences
+            && !has_device_for(configuration, node, &members)
+            && !nodes.contains(&node.as_str())
+        {
+            nodes.push(node);
+        }
+    }
     if !nodes.is_empty() {
         warn(
             &format!("fencing is enabled, but no device can fence {}", nodes.join(", ")),
