@@ -44,9 +44,8 @@ fn saturate(lab: &VolumeLab, duration: Duration) -> Vec<BackgroundProcess> {
 }
 
 #[test]
-#[ignore = "it loads the whole machine for 15 minutes; `cargo xtask full saturation` runs it"]
 fn saturated_cluster_keeps_its_primaries_and_copies() {
-    let seconds = std::env::var("SHIMAI_SATURATION_SECONDS").map_or(900, |it| it.parse().expect("it is a number"));
+    let seconds = std::env::var("SHIMAI_SATURATION_SECONDS").map_or(30, |it| it.parse().expect("it is a number"));
     let (lab, duration) = (VolumeLab::new(), Duration::from_secs(seconds));
     for (volume, copies) in VOLUMES {
         lab.ok(0, &format!("volume create {volume} --size 1G --copies {copies}"));

@@ -154,7 +154,6 @@ fn power_loss_during_growth(copies: usize) -> Duration {
 }
 
 #[test]
-#[ignore = "a benchmark; `cargo xtask bench stalls` runs it"]
 fn writes_continue_after_each_fault() {
     let chosen = std::env::var("SHIMAI_STALL_FAULT").unwrap_or_default();
     let mut table = "| Fault | Two copies | Three | Target |\n|---|---|---|---|\n".to_owned();

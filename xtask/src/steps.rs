@@ -2,7 +2,7 @@
 
 use crate::bench::{ceph, comparisons, configuration, copies, defaults, mirror, monitoring, scaling, volumes};
 use crate::run::Scope;
-use crate::suites::{SKIP_LARGE_CONFIGURATIONS, SKIP_REPORTS, Suite};
+use crate::suites::{SKIP_LARGE_CONFIGURATIONS, SKIP_REPORTS, SKIP_SATURATION, SKIP_STALL_TIMES, Suite};
 use crate::tiers::{self, ECOSYSTEM_PACKAGES, SKIP_UNITS, SKIP_WORKLOADS};
 use crate::{dist, fuzz, packages};
 use anyhow::{Context, Result, bail};
@@ -78,6 +78,8 @@ const CLUSTER_TESTS: &[&str] = &[
     tiers::SKIP_DEVICES,
     SKIP_REPORTS,
     SKIP_LARGE_CONFIGURATIONS,
+    SKIP_SATURATION,
+    SKIP_STALL_TIMES,
 ];
 
 /// The steps of `cargo xtask interop`.
@@ -275,11 +277,14 @@ pub(crate) const FULL: &[Step] = &[
             environment: &[("SHIMAI_FAILOVER_RUNS", "100")],
         },
     },
-    cargo(
-        "saturation",
-        "saturated disks, links and CPUs cause no failover (SHIMAI_SATURATION_SECONDS)",
-        &["test", "--locked", "--release", "--test=cluster", "saturation::", "--", "--ignored", "--nocapture"],
-    ),
+    Step {
+        name: "saturation",
+        heading: "saturated disks, links and CPUs cause no failover (SHIMAI_SATURATION_SECONDS)",
+        work: Work::Cargo {
+            arguments: &["test", "--locked", "--release", "--test=cluster", "saturation::", "--", "--nocapture"],
+            environment: &[("SHIMAI_SATURATION_SECONDS", "900")],
+        },
+    },
     Step {
         name: "torture",
         heading: "real daemons on disks that lose power (SHIMAI_TORTURE_SECONDS in each of SHIMAI_TORTURE_CLUSTERS)",
@@ -392,7 +397,7 @@ pub(crate) const BENCH: &[Step] = &[
     cargo(
         "stalls",
         "how long writes pause when a part hangs, is slow or is far away",
-        &["test", "--locked", "--release", "--test=cluster", "stall_times::", "--", "--ignored", "--nocapture"],
+        &["test", "--locked", "--release", "--test=cluster", "stall_times::", "--", "--nocapture"],
     ),
     KERNEL_BENCH,
     cargo("criterion", "parts of the product, one at a time", &["bench", "--locked"]),

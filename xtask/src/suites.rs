@@ -19,6 +19,10 @@ pub(crate) const SKIP_REPORTS: &str = "--skip=reports::";
 pub(crate) const SKIP_LARGE_CONFIGURATIONS: &str = "--skip=large_configurations::";
 const SKIP_COPY_TORTURE: &str = "--skip=torture::three_copies::";
 
+/// These need the whole machine for minutes. `full saturation` and `bench stalls` run them.
+pub(crate) const SKIP_SATURATION: &str = "--skip=saturation::";
+pub(crate) const SKIP_STALL_TIMES: &str = "--skip=stall_times::";
+
 /// A test target with a smoke set.
 pub(crate) struct Suite {
     pub(crate) target: &'static str,
@@ -78,6 +82,8 @@ pub(crate) const CLUSTER: Suite = Suite {
         SKIP_REPORTS,
         SKIP_LARGE_CONFIGURATIONS,
         SKIP_COPY_TORTURE,
+        SKIP_SATURATION,
+        SKIP_STALL_TIMES,
     ],
     environment: &[("RUST_TEST_THREADS", "6")],
     smoke: &[
