@@ -77,16 +77,25 @@ fn measure(network: &PrivateNetwork, copies: usize, mib: u64) -> Result<()> {
 /// Measures a volume of 1 TiB that is nearly unwritten, within and beyond what its activity log can cover.
 pub(crate) fn sparse() -> Result<()> {
     heading(COLUMNS);
+    with_sparse_volume("unwritten", |_| Ok(()))?;
+    with_sparse_volume("after these writes", |volume| {
+        compare_ranges(volume, "first 128 GiB", 128 << 10, ReportOnly)?;
+        compare_ranges(volume, "1 TiB", volume.mib, ReportOnly)?;
+        print_seconds("1 TiB: redundant after a crash", recovery_seconds(volume)?, AtMost(RECOVERY_SECONDS_MAX));
+        Ok(())
+    })
+}
+
+/// Runs `work` on a new pair of 1 TiB, and then measures the start of a full resync.
+fn with_sparse_volume(state: &str, work: fn(&mut CreatedVolume) -> Result<()>) -> Result<()> {
     isolated(|_| {
         let (xfs, cluster) = (Xfs::new()?, Cluster::of_members(0)?);
         cluster.run_cli(0, &format!("pool create xfs --dir {}", xfs.path()?.join("pool").display()))?;
         let mut volume = CreatedVolume::new(cluster, 2, 1 << 20, "--pool xfs")?;
-        compare_ranges(&volume, "first 128 GiB", 128 << 10, ReportOnly)?;
-        compare_ranges(&volume, "1 TiB", volume.mib, ReportOnly)?;
-        print_seconds("1 TiB: redundant after a crash", recovery_seconds(&mut volume)?, AtMost(RECOVERY_SECONDS_MAX));
+        work(&mut volume)?;
         volume.cluster.run_cli(volume.secondary(), "invalidate data")?;
         ensure!(poll(TIMEOUT, || Ok(volume.out_of_sync_mib()? > 0.0))?, "the resync does not start");
-        println!("| 1 TiB: full resync | MiB/s | {} |  |  |  |  |", format_number(resync_rate(&volume)?));
+        println!("| 1 TiB: full resync, {state} | MiB/s | {} |  |  |  |  |", format_number(resync_rate(&volume)?));
         Ok(())
     })
 }
