@@ -1,11 +1,14 @@
 //! Short outages of the whole network, and operations that hang while a volume must fail over.
 
+use crate::harness::network::inside;
+use crate::harness::tools::run;
 use crate::harness::wait::until;
 use crate::lab::{ARBITER, LEASE, Lab, WAIT_TIMEOUT};
 use crate::moves::tcp_connector;
 use crate::pause;
 use crate::services::LoggedService;
 use crate::volume_file_systems::Machines;
+use crate::volume_lab::NAMES;
 use std::fs;
 
 /// Writes until `/run/end` exists, and creates `/run/survived` if no write has failed.
@@ -33,6 +36,8 @@ fn assert_mount_survives_outage(options: &str) {
     cluster.wait(primary, "test -e /run/other && shimai status | grep 'Health: OK'");
     (0..2).for_each(|_| cluster.wait(primary, "rm /run/written"));
     cluster.wait(primary, "touch /run/end; test -e /run/survived");
+    let timeline = cluster.sh(primary, "shimai timeline -1");
+    assert!(!timeline.contains(&format!("{} has left", NAMES[(primary + 1) % 2])), "{timeline}");
 }
 
 #[test]
@@ -52,13 +57,16 @@ fn isolated_primary_disconnects_tcp_clients_while_local_ones_wait() {
     lab.run(0, "property set no-quorum-policy=freeze");
     let (writer, observers) = (lab.writer(110), lab.observers());
     let mut remote = tcp_connector(&lab.network.namespaces[0], "127.0.0.1")().expect("alpha listens");
-    remote.set_timeout(WAIT_TIMEOUT).expect("the socket is open");
-    remote.read(0, 512).expect("alpha serves");
+    let connections =
+        || run(inside(&lab.network.namespaces[0], "ss").args(["-Htn", "state", "established", "dport", "10809"]));
+    assert_ne!(connections(), "");
     lab.network.unplug(0);
     lab.wait_served_by(1);
-    remote.read(0, 512).expect_err("alpha has no lease");
-    let log = fs::read_to_string(lab.nodes[0].log()).expect("the daemon has a log");
-    assert!(log.contains("the lease has expired, and another node may be Primary"), "{log}");
+    // The connection may be closed already.
+    let _ = remote.begin_read(0, 512);
+    until("alpha has closed the connection", WAIT_TIMEOUT, || {
+        connections().is_empty().then_some(()).ok_or("it is open")
+    });
     assert!(lab.is_primary(0) && writer.sessions() == 1, "the local client must still wait");
     lab.finish(writer, observers);
 }

@@ -17,7 +17,9 @@ impl LeaseState {
     pub(in crate::replica) fn replace_grant(&mut self, grant: Option<Grant>) -> ReplyGate {
         let before = self.gate;
         self.gate.set_grant(grant);
-        self.last_lease_end = grant.map(|grant| grant.lease_end).max(self.last_lease_end);
+        if !self.gate.is_withdrawn() {
+            self.last_lease_end = grant.map(|grant| grant.lease_end).or(self.last_lease_end);
+        }
         before
     }
 

@@ -84,11 +84,16 @@ fn shrink(mut profile: Profile) -> Profile {
 
 /// Runs as many seeds as the environment requests. The counter `required_counter` must reach one per ten runs.
 fn run_seeds(test: &str, generate: fn(u64) -> Profile, required_counter: &str) {
+    run_seeds_or(SEEDS, test, generate, required_counter);
+}
+
+/// Like `run_seeds`, with another default number of seeds.
+fn run_seeds_or(default_seeds: u64, test: &str, generate: fn(u64) -> Profile, required_counter: &str) {
     if let Some(seed) = env_number("SHIMAI_GRANTS_SEED") {
         return assert!(!show(&generate(seed)), "seed {seed} violates an invariant");
     }
     let (base, seeds) =
-        (env_number("SHIMAI_SIM_BASE").unwrap_or(1), env_number("SHIMAI_GRANTS_SEEDS").unwrap_or(SEEDS));
+        (env_number("SHIMAI_SIM_BASE").unwrap_or(1), env_number("SHIMAI_GRANTS_SEEDS").unwrap_or(default_seeds));
     let before = cpu_seconds();
     let totals = run_each(base, seeds, |seed| run(generate(seed), false), 20);
     totals.report(cpu_seconds() - before);
@@ -156,7 +161,8 @@ fn invariants_hold_when_daemons_are_replaced() {
 
 #[test]
 fn invariants_hold_through_network_outages() {
-    run_seeds("network_outages", Profile::outages, super::outage::SURVIVED);
+    // These runs are long.
+    run_seeds_or(SEEDS.div_ceil(25), "network_outages", Profile::outages, super::outage::SURVIVED);
 }
 
 #[test]

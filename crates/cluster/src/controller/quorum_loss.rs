@@ -210,11 +210,13 @@ impl Controller {
             self.executor.cancel_monitors(service);
         }
         self.drive_executor(node::Event::Tick);
-        if self.services_that_wait().is_empty() {
+        let volumes = self.state.configuration().map(effective::granted_volumes).unwrap_or_default();
+        let is_kept = |(service, resource): (&String, &String)| self.is_up(resource) && !services.contains(service);
+        if !volumes.iter().any(is_kept) {
             let (node, at) = (self.node.clone(), Some(self.date));
             return self.report(Report::Left { node, at });
         }
-        // Leaving would start a failover of the volumes that this node has kept.
+        // Leaving would start a failover of the volumes that this node has kept, or disconnect its copies.
         for service in services {
             self.report(Report::Cleanup { service: Some(service), node: Some(self.node.clone()) });
         }
@@ -246,7 +248,10 @@ impl Controller {
         // Only demote volumes. A Secondary is harmless, and keeps replicating if only the manager's connections are
         // down.
         let volumes = effective::volumes(&configuration);
-        plan.retain(|action| action.task != Task::Stop || !volumes.contains_key(&action.service));
+        plan.retain(|action| {
+            !matches!(action.task, Task::Stop | Task::Cancel(_) | Task::Monitor(_))
+                || !volumes.contains_key(&action.service)
+        });
         plan.retain(|_| !self.is_fresh_boot);
         let devices = FenceDevice::all_of(&configuration, &self.node).0;
         self.self_stop_state.failed_at = None;
