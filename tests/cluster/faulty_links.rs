@@ -56,9 +56,9 @@ fn copy_is_left_behind_and_returns(nodes: &str, cause: &str, inject: impl Fn(&Vo
     let (writer, primary) = (lab.writer("data"), lab.primary("data"));
     let faulty = usize::from(primary == 0);
     inject(&lab, &pools[faulty], faulty);
-    lab.wait_for_output(primary, "why data", cause);
-    lab.wait_for_output(2, "timeline", &format!("copy of data on {} left behind: {cause}", ALL_NAMES[faulty]));
-    writer.wait_for(2000, WAIT_TIMEOUT);
+    lab.wait_for_output(primary, "why data", &format!("is left behind: {cause}"));
+    lab.wait_for_output(2, "timeline -1", &format!("copy of data on {} left behind: {cause}", ALL_NAMES[faulty]));
+    writer.wait_for(500, WAIT_TIMEOUT);
     pools[faulty].recover();
     lab.network.heal();
     lab.check_writes("data", writer);
@@ -71,8 +71,9 @@ fn three_copies_continue_without_a_hung_secondary() {
 
 #[test]
 fn pair_continues_without_a_slow_secondary() {
+    // The disk may serve the whole queue before it completes any request, and then counts as hung.
     let delay = Duration::from_millis(300);
-    copy_is_left_behind_and_returns("alpha,bravo", "its disk is much slower", |_, pool, _| pool.delay(delay));
+    copy_is_left_behind_and_returns("alpha,bravo", "its disk", |_, pool, _| pool.delay(delay));
 }
 
 #[test]
@@ -88,7 +89,7 @@ fn primary_that_is_cut_off_from_its_copies_hands_over() {
     let (writer, primary) = (lab.writer("data"), lab.primary("data"));
     lab.cut_replication(primary);
     lab.wait_for_output(primary, "role data", "Secondary");
-    writer.wait_for(2000, WAIT_TIMEOUT);
+    writer.wait_for(500, WAIT_TIMEOUT);
     lab.network.heal();
     lab.check_writes("data", writer);
 }

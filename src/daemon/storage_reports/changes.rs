@@ -130,7 +130,7 @@ impl Tracker {
                     if status.peers.len() > 1 { [peer.name.as_str(), reason].join(": ") } else { reason.to_owned() };
                 changes.add(Kind::LinkLost, &status.name, &detail);
                 // The timeline keeps only the first report of a lost link, which may be the peer's. A silent peer sends none.
-                if CopyFault::all().any(|fault| fault != CopyFault::LinkSilent && fault.text() == reason) {
+                if CopyFault::all().any(|fault| fault != CopyFault::LinkSilent && reason.starts_with(fault.text())) {
                     let event = StorageEvent::new(Kind::CopyLeftBehind, changes.at, &status.name, &peer.name, reason);
                     changes.found.push(StorageChange { event, peer: peer.name.clone(), is_left_to_peer: false });
                 }

@@ -13,7 +13,7 @@ mod connection;
 mod disk;
 mod replication;
 
-use self::connection::{connection, unannounced_volumes};
+use self::connection::{connection, is_own_copy_left_behind, unannounced_volumes};
 use self::disk::{disk, restore_data_command};
 use self::replication::replication;
 use crate::control::copies::CopyStatus;
@@ -49,8 +49,9 @@ pub(crate) fn explain_with(status: &ResourceStatus, copies: Option<&CopyStatus>)
     let is_offline =
         |peer: &PeerStatus| copies.iter().flat_map(|it| &it.copies).any(|it| it.is_offline && it.node == peer.name);
     let mut found = suspended(status, is_multi_copy);
-    // The explanations of an old disk assume a single peer.
-    let is_explained = |disk: DiskState| !is_multi_copy || disk <= DiskState::Failed;
+    let is_left_behind = is_own_copy_left_behind(status);
+    // The explanations of an old disk assume a single peer, which cannot be reached.
+    let is_explained = |disk: DiskState| !(is_multi_copy || is_left_behind) || disk <= DiskState::Failed;
     for volume in status.volumes.iter().filter(|volume| is_explained(volume.disk)) {
         let peer = sole_peer(status).and_then(|peer| Some((peer, peer.volume(volume.number)?)));
         // A volume that the peer lacks cannot get data from there, and `connection` already explains it.
@@ -68,7 +69,7 @@ pub(crate) fn explain_with(status: &ResourceStatus, copies: Option<&CopyStatus>)
             }
         }
     }
-    found.extend(role(status).filter(|_| is_recorded));
+    found.extend(role(status).filter(|_| is_recorded && !is_left_behind));
     found.iter_mut().filter_map(|explanation| explanation.command.as_mut()).for_each(causes::add_consequences);
     found
 }

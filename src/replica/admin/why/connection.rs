@@ -62,12 +62,19 @@ pub(super) fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<E
     }
 }
 
+/// True if a Primary keeps this node's copy disconnected.
+pub(super) fn is_own_copy_left_behind(status: &ResourceStatus) -> bool {
+    let mut reasons = status.peers.iter().filter_map(|peer| peer.reason.as_deref());
+    reasons.any(|reason| CopyFault::all().any(|fault| reason.starts_with(fault.own_text())))
+}
+
 /// Explains a connection that the Primary has closed because of a hung or slow copy, on either node.
 fn left_behind(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation> {
     let is_connecting = peer.connection != ConnectionState::StandAlone && peer.connection < ConnectionState::Connected;
     let reason = peer.reason.as_deref().filter(|_| is_connecting)?;
-    let fault = CopyFault::all().find(|fault| [fault.text(), fault.own_text()].contains(&reason))?;
-    let (node, cause) = (if reason == fault.text() { &peer.name } else { &status.node_name }, fault.text());
+    let fault =
+        CopyFault::all().find(|fault| reason.starts_with(fault.text()) || reason.starts_with(fault.own_text()))?;
+    let (node, cause) = (if reason.starts_with(fault.text()) { &peer.name } else { &status.node_name }, fault.text());
     let rule = match fault {
         CopyFault::LinkSilent => {
             "the copy returns by itself when its link works; check that node, the network and the firewalls"
@@ -77,7 +84,12 @@ fn left_behind(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation
         }
         _ => "the copy returns by itself when its disk passes a test write; check the disk and the kernel log there",
     };
-    Some(explanation(format!("the copy on {node} is left behind: {cause}"), rule, None))
+    let name = &status.name;
+    Some(explanation(
+        format!("the copy on {node} is left behind: {cause}"),
+        rule,
+        format!("shimai wait-connect {name}"),
+    ))
 }
 
 /// The numbers of the volumes that the peer has not announced although others are connected.
