@@ -21,6 +21,7 @@ use crate::daemon::pools::{Contents, HungPool, PoolStorage, RESPONSE_TIMEOUT, ad
 use crate::daemon::running::RunningResource;
 use crate::daemon::server::ReplySink;
 use crate::daemon::{local_devices, settings, snapshots};
+use crate::engine::has_abandoned_requests;
 use crate::engine::offline::{MetadataLocation, create_initial_md, read_stopped_disk};
 use crate::io::clock;
 use crate::io::task::{spawn, spawn_blocking};
@@ -266,6 +267,9 @@ async fn inspect(node: &Node, name: &str) -> Result<StoppedDisk, String> {
         })
     });
     let location = location.ok_or("the volume has no disk on this node")?;
+    if has_abandoned_requests(&location.path) {
+        return Err("the disk hangs; run the command again when its copy has left the in-sync set".into());
+    }
     let mut disk = StoppedDisk::default();
     (disk.generation, disk.is_clean) =
         blocking(move || read_stopped_disk(&location).map_err(|it| it.to_string())).await?;

@@ -31,7 +31,7 @@ impl Resource {
                 _ if !self.out.automatic.disk_timeout => continue,
                 Some(CopyFault::DiskSlow) => DiskFault::Slow,
                 Some(_) => DiskFault::Hung,
-                None if self.exceeds_stall_limit(volume) => DiskFault::Hung,
+                None if self.check_stall(volume) => DiskFault::Hung,
                 None => continue,
             };
             // A disk that has failed, or that a command removes, is not to return by itself.
@@ -41,9 +41,17 @@ impl Resource {
         }
     }
 
-    fn exceeds_stall_limit(&self, volume: VolumeIndex) -> bool {
-        let limit = self.disk_use(volume).stall_limit(self.is_own_copy_needed());
-        limit.is_some_and(|limit| self.disk_stall(self.out.now, volume.0) >= limit)
+    /// Returns true if the disk has stalled for too long. Halfway there, a joining disk gets a test write, because one long
+    /// request, such as zeroing the space of a grow, does not make it hung.
+    fn check_stall(&mut self, volume: VolumeIndex) -> bool {
+        let disk_use = self.disk_use(volume);
+        let Some(limit) = disk_use.stall_limit(self.is_own_copy_needed()) else { return false };
+        let stall = self.disk_stall(self.out.now, volume);
+        let mut disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
+        if disk_use == DiskUse::Joining && stall >= limit / 2 && disk.is_record_durable() {
+            disk.write_record(&mut self.out);
+        }
+        stall >= limit
     }
 
     fn disk_use(&self, volume: VolumeIndex) -> DiskUse {
@@ -82,8 +90,7 @@ impl Resource {
     }
 
     /// How long the local disk of a volume has had requests, and has completed none.
-    pub(crate) fn disk_stall(&self, now: Instant, volume: usize) -> Duration {
-        let volume = VolumeIndex(volume);
+    fn disk_stall(&self, now: Instant, volume: VolumeIndex) -> Duration {
         let running = self.pending.iter().map(|(_, it)| it).filter(|it| !it.is_abandoned());
         let oldest = running.filter(|it| self.volume_of_pending(&it.pending) == volume).filter_map(|it| it.since).min();
         self.volumes[volume].backing.stall.stall(now, oldest)
@@ -106,7 +113,7 @@ impl Resource {
 
     /// The warning about an attached disk that completes no requests.
     pub(in crate::replica) fn stalled_disk(&self, now: Instant, volume: VolumeIndex) -> Option<Explanation> {
-        let stall = Some(self.disk_stall(now, volume.0)).filter(|stall| *stall >= REPORTED_STALL)?;
+        let stall = Some(self.disk_stall(now, volume)).filter(|stall| *stall >= REPORTED_STALL)?;
         let (number, seconds) = (self.volumes[volume].settings.number, stall.as_secs());
         let rule = if !self.detects_faulty_disks() {
             "a disk that does not respond is detached after disk-timeout, unless that is 0; check the kernel log"
