@@ -53,6 +53,7 @@ pub(crate) fn act(sim: &mut ClusterSimulation, client: usize) {
     };
     let tenure = process.resource.tenure().filter(|_| !sim.is_paused(host));
     let (request, is_read) = (sim.pair.client.next_request(), sim.rng.below(3) == 0);
+    let is_read = is_read || super::faulty_disks::has_only_readers(sim);
     let any = sim.rng.below(CLIENT_BLOCKS as u64) as usize;
     let block = if is_read { any } else { any / CLIENTS * CLIENTS + client };
     let sector = block as u64 * BLOCK;

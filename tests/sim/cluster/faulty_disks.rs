@@ -23,6 +23,29 @@ const STEP: u64 = SECOND / 4;
 
 pub(crate) const SCENARIOS: &str = "lasting disk faults";
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scenario {
+    Primary,
+    /// No request reaches the other disk.
+    PrimaryWithReaders,
+    BothDisks,
+    LastCopy,
+    Standby,
+}
+
+impl Scenario {
+    fn of(seed: u64) -> Self {
+        [Self::Primary, Self::PrimaryWithReaders, Self::BothDisks, Self::LastCopy, Self::Standby]
+            [(seed / 2 % 5) as usize]
+    }
+}
+
+/// True while the scenario allows the clients no writes.
+pub(super) fn has_only_readers(sim: &ClusterSimulation) -> bool {
+    let is_running = sim.profile.has_faulty_disks && !sim.injects_faults && !sim.pair.is_recovering;
+    is_running && Scenario::of(sim.profile.seed) == Scenario::PrimaryWithReaders
+}
+
 /// The options of a managed resource that sets no timeout.
 pub(crate) fn automatic_timeouts() -> AutomaticOptions {
     let mut options = AutomaticOptions::default();
@@ -37,8 +60,8 @@ pub(super) fn run_scenario(sim: &mut ClusterSimulation) {
     sim.pair.count(SCENARIOS);
     let seed = sim.profile.seed;
     let (fault, bound) = if seed.is_multiple_of(2) { (LastingFault::Hung, HUNG_BOUND) } else { (SLOW, SLOW_BOUND) };
-    match seed / 2 % 5 {
-        0 | 1 => {
+    match Scenario::of(seed) {
+        Scenario::Primary | Scenario::PrimaryWithReaders => {
             sim.pair.set_lasting_fault(primary, Some(fault));
             expect_within(sim, bound, "A1", "the clients are not served without the Primary's disk", {
                 let mut detached_at = None;
@@ -48,16 +71,16 @@ pub(super) fn run_scenario(sim: &mut ClusterSimulation) {
                 }
             });
         }
-        2 => {
+        Scenario::BothDisks => {
             (0..DATA).for_each(|host| sim.pair.set_lasting_fault(host, Some(fault)));
             expect_disk_to_stay(sim, primary);
         }
-        3 => {
+        Scenario::LastCopy => {
             stand_by(sim, 1 - primary);
             sim.pair.set_lasting_fault(primary, Some(fault));
             expect_disk_to_stay(sim, primary);
         }
-        _ => {
+        Scenario::Standby => {
             let host = if seed.is_multiple_of(2) { primary } else { 1 - primary };
             sim.pair.set_lasting_fault(host, Some(LastingFault::Hung));
             stand_by(sim, host);

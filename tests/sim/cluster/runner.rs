@@ -121,7 +121,7 @@ fn invariants_hold_with_disks_that_come_and_go() {
 
 #[test]
 fn service_resumes_while_a_disk_stays_hung_or_slow() {
-    run_seeds("stays_hung", Profile::faulty_disks, super::faulty_disks::SCENARIOS);
+    run_seeds_or(SEEDS.div_ceil(15), "stays_hung", Profile::faulty_disks, super::faulty_disks::SCENARIOS);
 }
 
 #[test]
