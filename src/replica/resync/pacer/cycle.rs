@@ -86,7 +86,7 @@ impl Cycle {
         match self.phase {
             Phase::Running if self.is_shared || self.yields() => {
                 // Draining leaves the link unused for a round trip.
-                let length = if self.yields() { YIELDING_RUN } else { (base_latency * 10).clamp(RUN, PROBE_INTERVAL) };
+                let length = if self.yields() { YIELDING_RUN } else { (base_latency * 30).clamp(RUN, PROBE_INTERVAL) };
                 if elapsed >= length {
                     self.phase = Phase::Draining;
                 }
