@@ -36,5 +36,5 @@ fn new_copy_is_filled_without_reading_unallocated_ranges() {
     lab.wait_until_idle();
     lab.assert_copies_equal("data");
     let read_kib = counters(&lab, source).read_kib;
-    assert!((4..=48 << 10).contains(&read_kib), "the source has read {read_kib} KiB");
+    assert!((4..=8 << 10).contains(&read_kib), "the source has read {read_kib} KiB");
 }

@@ -2,6 +2,9 @@
 //!
 //! A second cursor runs ahead of the requests for data, and asks the source for unallocated ranges. The source does not
 //! read those. It must be asked first, because a file system reports a range as data once it has been read ahead.
+//! While the source has holes, a refused range is asked for again in quarters, because one block may be all its data.
+
+use std::collections::BTreeSet;
 
 use super::context::Context;
 use super::pacer::{Completion, HOLE_QUERIES_MAX, Load, PROBE_SECTORS, Pacer};
@@ -10,7 +13,7 @@ use super::target_request::Form;
 use super::{Syncer, next_range};
 use crate::model::state::ConnectionState;
 use crate::model::time::Instant;
-use crate::model::units::{BLOCK_BYTES, BLOCK_SECTORS, SECTOR_BYTES, SectorRange};
+use crate::model::units::{BLOCK_BYTES, BLOCK_SECTORS, SECTOR_BYTES, Sector, SectorRange};
 use crate::replica::settings::ResyncSettings;
 use crate::wire::resync_message::{HOLE_BYTES_MAX, ResyncMessage, SourceLoad};
 
@@ -18,6 +21,8 @@ use crate::wire::resync_message::{HOLE_BYTES_MAX, ResyncMessage, SourceLoad};
 const HOLE_BLOCKS: u64 = HOLE_BYTES_MAX as u64 / BLOCK_BYTES;
 /// The shortest run that is worth a hole query: 512 KiB.
 const HOLE_SECTORS_MIN: u64 = 1024;
+/// The number of refused ranges that are split without finding a hole.
+const SPLITS_MAX: u32 = 16;
 /// A resync with at most 16 MiB left neither yields to others nor makes them yield.
 const SHORT_BLOCKS: u64 = 4096;
 /// The largest range that is compared by one digest, and copied whole if it differs: 256 KiB.
@@ -29,6 +34,9 @@ pub(super) struct Paced {
     pacer: Pacer,
     /// The block from which the source has not been asked for holes.
     hole_cursor: u64,
+    /// The parts of refused hole queries that are still to be asked for, and the splits since the last range of zeroes.
+    quarters: BTreeSet<SectorRange>,
+    splits: u32,
     /// The size class in the poll that has no reply yet.
     poll: Option<u8>,
 }
@@ -36,12 +44,40 @@ pub(super) struct Paced {
 impl Paced {
     fn new(now: Instant) -> Self {
         // The first range travels as data; see `Context::next_request`.
-        Self { pacer: Pacer::new(now), hole_cursor: PROBE_SECTORS / BLOCK_SECTORS, poll: None }
+        Self {
+            pacer: Pacer::new(now),
+            hole_cursor: PROBE_SECTORS / BLOCK_SECTORS,
+            quarters: BTreeSet::new(),
+            splits: 0,
+            poll: None,
+        }
+    }
+
+    /// Notes that the source has only zeroes in some range.
+    pub(super) fn on_zeroes(&mut self) {
+        self.splits = 0;
+    }
+
+    /// Notes that the source has refused a hole query.
+    pub(super) fn on_allocated(&mut self, range: SectorRange) {
+        if range.sectors >= HOLE_SECTORS_MIN && self.splits < SPLITS_MAX {
+            self.splits += 1;
+            let (most, end) = (range.sectors.div_ceil(4).next_multiple_of(BLOCK_SECTORS), range.end().0);
+            let quarter = |start: u64| SectorRange { start: Sector(start), sectors: most.min(end - start) };
+            self.quarters.extend((range.start.0..end).step_by(most as usize).map(quarter));
+        }
     }
 
     /// The next hole query that may be sent while the requests for data are at block `cursor`.
     fn next_hole_query(&mut self, context: &Context<'_>, cursor: u64) -> Option<SectorRange> {
         let (disk, node) = (context.disk.attached.as_ref()?, context.facts.slot_node);
+        while self.pacer.may_query_hole()
+            && let Some(quarter) = self.quarters.pop_first()
+        {
+            if quarter.start.block().0 >= cursor && !self.pacer.overlaps(quarter) {
+                return Some(quarter);
+            }
+        }
         self.hole_cursor = self.hole_cursor.max(cursor);
         while self.pacer.may_query_hole() && self.hole_cursor < cursor + HOLE_QUERIES_MAX * HOLE_BLOCKS {
             let run = next_range(disk, node, context.disk.sectors, self.hole_cursor, HOLE_BLOCKS * BLOCK_SECTORS);
@@ -70,7 +106,7 @@ impl Context<'_> {
 }
 
 impl Syncer<'_> {
-    fn paced_mut(&mut self) -> Option<&mut Paced> {
+    pub(super) fn paced_mut(&mut self) -> Option<&mut Paced> {
         self.state.target_mut()?.paced.as_mut()
     }
 
@@ -156,7 +192,9 @@ impl Syncer<'_> {
             if let Some(hole) = paced.next_hole_query(context, cursor) {
                 return Some((hole, Form::HoleQuery));
             }
-            if paced.hole_cursor <= cursor && !paced.pacer.is_resting() {
+            let awaits_query =
+                paced.hole_cursor <= cursor || paced.quarters.first().is_some_and(|it| it.start < range.end());
+            if awaits_query && !paced.pacer.is_resting() {
                 return None;
             }
         }

@@ -339,6 +339,11 @@ impl Syncer<'_> {
             return self.on_unexpected_reply(what, sector);
         };
         let Request { range, held, is_stale, form, .. } = request;
+        match (self.paced_mut(), reply) {
+            (Some(paced), EmptyReply::Deallocated) => paced.on_zeroes(),
+            (Some(paced), EmptyReply::Allocated) => paced.on_allocated(range),
+            _ => {}
+        }
         match reply {
             EmptyReply::Deallocated => self.on_content(context, request, Some(Content::Zeroes { unmap: true })),
             EmptyReply::Equal if form == Form::Compared => self.on_content(context, request, None),
