@@ -41,6 +41,11 @@ pub(super) fn remedy_for_attach(name: &str, volume: &VolumeStatus) -> Option<Str
     let (reason, target) = (volume.reason.as_deref()?, format!("{name}/{}", volume.number));
     if reason.contains("the disk has grown;") {
         Some(format!("shimai check-resize {target} && shimai attach {target}"))
+    } else if ["does not complete its requests", "is much slower", "is still slow"].iter().any(|it| reason.contains(it))
+    {
+        Some(format!(
+            "shimai attach {target}    (when the disk works again; check the kernel log, or replace the disk)"
+        ))
     } else if reason.contains("node id: configured") {
         Some(format!("shimai down {name} && shimai up {name}    (after correcting node-id or the disk's path)"))
     } else if reason.contains("disks have swapped names") {
