@@ -1,30 +1,30 @@
-//! The automatic log, with its records encoded into a ring and replayed as after a crash.
+//! The automatic log, with its records in a model of the ring that is replayed as after a crash.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::activity_log::*;
-use crate::metadata::activity_record::{ActivityRecord, RecordKind, Replay, initialised_block, replay, slots_limit};
 
 struct Fixture {
     log: ActivityLog,
-    ring: Vec<[u8; 4096]>,
+    /// The slot contents that each record states, oldest record first, without the one that the next record overwrites.
+    ring: VecDeque<Vec<(u16, Option<ExtentIndex>)>>,
     /// The number of records that have removed an extent.
     preflushes: usize,
 }
 
 impl Fixture {
-    fn new(ring_blocks: u32) -> Self {
-        let log = ActivityLog::automatic(slots_limit(ring_blocks) as u16);
-        Self { log, ring: vec![initialised_block(); ring_blocks as usize], preflushes: 0 }
+    fn new(ring_blocks: u16) -> Self {
+        let log = ActivityLog::automatic((ring_blocks - 1).saturating_mul(CONTEXT_MAX).min(SLOTS_MAX));
+        Self { log, ring: vec![Vec::new(); usize::from(ring_blocks) - 1].into(), preflushes: 0 }
     }
 
     fn write_records(&mut self) {
-        while let Some(Plan { number, updates, slots, context_start, context, evicted }) = self.log.next_record() {
+        while let Some(Plan { updates, context_start, context, evicted, .. }) = self.log.next_record() {
+            let context = (context_start..SLOTS_MAX).zip(context);
+            let updates = updates.into_iter().map(|(slot, extent)| (slot, Some(extent)));
             let retired = self.log.retiring_slots().iter().map(|slot| (*slot, None));
-            let updates = updates.into_iter().map(|(slot, extent)| (slot, Some(extent))).chain(retired).collect();
-            let record = ActivityRecord { number, kind: RecordKind::Update, updates, slots, context_start, context };
-            let place = number as usize % self.ring.len();
-            self.ring[place] = record.encode();
+            self.ring.pop_front();
+            self.ring.push_back(context.chain(updates).chain(retired).collect());
             self.preflushes += usize::from(!evicted.is_empty());
             self.log.record_written(&mut Vec::new());
         }
@@ -46,9 +46,9 @@ impl Fixture {
     /// The extents that an attach finds if the next record is torn. They must be the hot ones.
     fn replayed(&self) -> Vec<u32> {
         self.log.check();
-        let torn = self.log.number as usize % self.ring.len();
-        let blocks = self.ring.iter().enumerate().filter(|(place, _)| *place != torn).map(|(_, block)| &block[..]);
-        let Replay::Hot { extents, .. } = replay(blocks) else { panic!("no record was written") };
+        let mut slots = vec![None; self.log.slots.len()];
+        self.ring.iter().flatten().for_each(|(slot, extent)| slots[usize::from(*slot)] = *extent);
+        let extents: BTreeSet<ExtentIndex> = slots.into_iter().flatten().collect();
         assert_eq!(extents, self.log.hot_extents().collect::<BTreeSet<_>>());
         extents.into_iter().map(|extent| extent.0).collect()
     }
