@@ -260,7 +260,10 @@ pub(super) fn condition(Observation { status, volumes }: &Observation) -> Storag
         problems.push(StorageProblem::Disconnected);
     }
     for peer in status.peers.iter().filter(|peer| peer.connection < C::Connected) {
-        let reason = peer.reason.clone().filter(|reason| CopyFault::all().any(|fault| fault.text() == reason.as_str()));
+        let reason = CopyFault::all()
+            .map(CopyFault::text)
+            .find(|text| peer.reason.as_deref().is_some_and(|it| it.starts_with(*text)))
+            .map(str::to_owned);
         problems.extend(reason.map(|reason| StorageProblem::LeftBehind { peer: peer.name.clone(), reason }));
     }
     problems.extend(status.suspended.user.then_some(StorageProblem::Suspended));

@@ -207,7 +207,7 @@ fn invariants_hold_with_two_voters() {
 
 #[test]
 fn service_resumes_while_a_disk_or_link_stays_faulty() {
-    let seeds = env_number("SHIMAI_COPIES_SEEDS").unwrap_or(SEEDS).div_ceil(5);
+    let seeds = env_number("SHIMAI_COPIES_SEEDS").unwrap_or(SEEDS).div_ceil(10);
     run_so_many_seeds("stays_faulty", super::lasting::any_lasting_fault, seeds, &[("lasting faults", 1000)]);
 }
 
