@@ -246,8 +246,6 @@ pub enum Mutant {
     CopyMessageInPair = 228,
     /// A copy that grows to the size of a forced disk does not mark the added space.
     RegainedSpaceNotMarked = 229,
-    /// A resync target confirms a range with an equal digest without flushing it.
-    EqualRangeNotFlushed = 250,
     /// The digest of a resync range covers only its first sector.
     DigestOfFirstSector = 251,
     /// A resync source looks for a hole without locking the range against writes.

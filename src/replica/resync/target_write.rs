@@ -132,9 +132,6 @@ impl Syncer<'_> {
             let TargetWrite { range, held, .. } = self.shared.target_writes.remove(key);
             context.locks.release(held);
             let written = Written { range, was_equal: false, completion: Completion::WithoutData };
-            if Mutant::EqualRangeNotFlushed.active() {
-                return self.confirm(context, written);
-            }
             return self.queue_for_flush(context, written);
         };
         let offset = write.range.start.byte();

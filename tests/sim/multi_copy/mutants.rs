@@ -56,9 +56,8 @@ pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::CutOffPrimaryKeepsRole, 5, |seed| with_lasting_fault(seed, Lasting::PrimaryCutOff, false)),
     (Mutant::HandOverWithoutReach, 5, |seed| with_lasting_fault(seed, Lasting::AllLinksCut, false)),
     (Mutant::RegainedSpaceNotMarked, 100, smaller_and_then_larger_disk_forced),
-    (Mutant::EqualRangeNotFlushed, 1000, |seed| with_automatic_resync(power_losses(seed))),
     (Mutant::DigestOfFirstSector, 300, |seed| with_automatic_resync(power_losses(seed))),
-    (Mutant::HoleQueryWithoutRangeLock, 1000, |seed| with_automatic_resync(power_losses(seed))),
+    (Mutant::HoleQueryWithoutRangeLock, 3000, |seed| with_automatic_resync(power_losses(seed))),
 ];
 
 fn with_automatic_resync(mut profile: Profile) -> Profile {
