@@ -133,7 +133,14 @@ impl Inner {
             available.extend(is_available.then(|| name.clone()));
             current.insert(name, member.votes);
         }
-        VotingView { wanted: voting::choose(state, &current, &available), current, present, is_committed }
+        let mut wanted = voting::choose(state, &current, &available);
+        // A leader of an earlier release, which reports no distance, gives every member its votes.
+        let leader = self.channels.leadership.borrow().leader.clone();
+        let leader = leader.and_then(|name| self.transport.peers().remove(&name));
+        if leader.is_some_and(|peer| peer.has_leader && peer.distance.is_none()) {
+            wanted.iter_mut().for_each(|(name, votes)| *votes = state.votes_of(name));
+        }
+        VotingView { wanted, current, present, is_committed }
     }
 
     /// The voter that should lead instead of this member, because this one is far from the majority or is to lose its vote. Members
