@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustls::pki_types::ServerName;
 use thiserror::Error;
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant as Deadline, sleep, sleep_until, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -173,11 +173,25 @@ impl MemberLink {
     }
 
     /// Keeps the link connected, reconnecting with exponential backoff.
-    pub(super) async fn stay_connected(self: Arc<Self>, shared: Arc<TransportShared>, node: String) {
+    ///
+    /// Both lanes of an address share `path_failed`. When the urgent lane cannot even connect, the bulk lane gives up its connection,
+    /// because the back-off of its retransmissions would outlast the outage.
+    pub(super) async fn stay_connected(
+        self: Arc<Self>,
+        shared: Arc<TransportShared>,
+        node: String,
+        path_failed: Arc<Notify>,
+    ) {
         let mut pause = RECONNECT_DELAYS.0;
         loop {
             let member_connected = shared.member_connected.notified();
-            let Err(reason) = self.run_connection(&shared, &node).await;
+            let Err(reason) = tokio::select! {
+                ended = self.run_connection(&shared, &node) => ended,
+                () = path_failed.notified() => Err(LinkError::TimedOut(CONNECT_TIMEOUT)),
+            };
+            if self.lane == Lane::Urgent && matches!(reason, LinkError::TimedOut(_)) && !self.is_connected() {
+                path_failed.notify_waiters();
+            }
             if let LinkError::RejectedByPeer(rejection) = &reason {
                 shared.supersede(rejection.makes_store_obsolete());
             }

@@ -397,12 +397,14 @@ impl Transport {
 
 impl Peer {
     fn connect(shared: &Arc<TransportShared>, name: &str, member: &Member) -> Self {
-        let lanes = member.addresses.iter().flat_map(|address| [(*address, Lane::Urgent), (*address, Lane::Bulk)]);
-        let links: Vec<Arc<MemberLink>> =
-            lanes.map(|(address, lane)| Arc::new(MemberLink::new(address, lane))).collect();
-        let mut tasks = JoinSet::new();
-        for link in &links {
-            tasks.spawn(boxed(Arc::clone(link).stay_connected(Arc::clone(shared), name.to_owned())));
+        let (mut links, mut tasks) = (Vec::new(), JoinSet::new());
+        for address in &member.addresses {
+            let path_failed = Arc::new(Notify::new());
+            for lane in [Lane::Urgent, Lane::Bulk] {
+                let link = Arc::new(MemberLink::new(*address, lane));
+                links.push(Arc::clone(&link));
+                tasks.spawn(boxed(link.stay_connected(Arc::clone(shared), name.to_owned(), Arc::clone(&path_failed))));
+            }
         }
         Self { member: member.clone(), links, _tasks: tasks }
     }
