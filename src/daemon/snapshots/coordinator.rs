@@ -60,7 +60,11 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
 }
 
 fn requested(state: &ClusterState, node: &str) -> Vec<(String, u64)> {
-    let served = state.catalog().volumes.iter().filter(|(name, _)| catalog::holder(state, name) == Some(node));
+    let served = state
+        .catalog()
+        .volumes
+        .iter()
+        .filter(|(name, it)| !it.snapshots.is_empty() && catalog::holder(state, name) == Some(node));
     let all = served.flat_map(|(name, volume)| volume.snapshots.values().map(move |snapshot| (name, snapshot)));
     all.filter(|(_, it)| it.state == SnapshotState::Requested).map(|(name, it)| (name.clone(), it.id)).collect()
 }

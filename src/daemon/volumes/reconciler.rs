@@ -61,6 +61,9 @@ pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
 
 /// Returns the volumes for which this node may have something new to do.
 fn changed_volumes(node: &Node, previous: Option<&ClusterState>, state: &ClusterState) -> BTreeSet<String> {
+    if previous.is_some_and(|previous| has_same_inputs(node, previous, state)) {
+        return BTreeSet::new();
+    }
     let mut names = catalog::volumes_of(state, node.name());
     let Some(previous) = previous else {
         // A volume may have been deleted while this node was down.
@@ -86,6 +89,17 @@ fn changed_volumes(node: &Node, previous: Option<&ClusterState>, state: &Cluster
 }
 
 /// Whether the cluster has recorded a failure of the volume's service on this node.
+/// Whether nothing that `changed_volumes` compares can differ, which holds after most entries of the log.
+fn has_same_inputs(node: &Node, before: &ClusterState, now: &ClusterState) -> bool {
+    let [old_versions, versions] = [before, now].map(|state| state.grants.records().map(|(_, record)| record.version));
+    let [old_failures, failures] =
+        [before, now].map(|state| state.status.nodes.get(node.name()).map(|it| &it.failures));
+    before.catalog().version == now.catalog().version
+        && before.members == now.members
+        && old_failures == failures
+        && old_versions.eq(versions)
+}
+
 fn has_failed(state: &ClusterState, node: &Node, name: &str) -> bool {
     state.status.nodes.get(node.name()).is_some_and(|status| status.failures.iter().any(|it| it.service == name))
 }
