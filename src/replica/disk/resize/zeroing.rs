@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::{measure, min_not_zero};
 use crate::model::mutants::Mutant;
+use crate::model::state::ConnectionState;
 use crate::model::time::Instant;
 use crate::model::units::{Sector, SectorRange};
 use crate::replica::action::{Area, DiskOperation};
@@ -78,6 +79,10 @@ impl Backing {
     pub(in crate::replica) fn zero_added_space(&mut self, cx: &mut Context<'_>) -> bool {
         if self.is_zeroing() {
             return true;
+        }
+        if cx.facts.peers().any(|peer| peer.view.conn > ConnectionState::Connected) {
+            // A resync or a verify has begun, so the resize is going to fail.
+            return false;
         }
         let capacity = min_not_zero(cx.disk.attached.as_ref().map_or(0, |disk| disk.capacity()), self.resize.limit);
         let requests = self.resize.capacity_requests.iter().filter(|(_, flags)| flags & ZEROED != 0);
