@@ -110,15 +110,14 @@ impl Contents {
             Some((&first, bytes)) if first + sectors_of(bytes) > start => {}
             _ => return zeroes(sectors),
         }
-        let mut result = Vec::with_capacity((sectors * SECTOR) as usize);
+        let mut result = vec![0_u8; (sectors * SECTOR) as usize];
         for (&first, bytes) in self.runs.range(self.first_run(start)..end) {
             let (from, to) = (first.max(start), (first + sectors_of(bytes)).min(end));
             if from < to {
-                result.resize(((from - start) * SECTOR) as usize, 0);
-                result.extend_from_slice(&bytes[((from - first) * SECTOR) as usize..((to - first) * SECTOR) as usize]);
+                let part = slice(bytes, from - first, to - first);
+                result[((from - start) * SECTOR) as usize..][..part.len()].copy_from_slice(&part);
             }
         }
-        result.resize((sectors * SECTOR) as usize, 0);
         result.into()
     }
 
