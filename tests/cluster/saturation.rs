@@ -52,7 +52,7 @@ fn saturated_cluster_keeps_its_primaries_and_copies() {
     }
     lab.wait_until_idle();
     let clients = VOLUMES.map(|(volume, _)| (volume, lab.primary(volume), lab.writer(volume)));
-    let known_events = lab.ok(0, "timeline").lines().count();
+    let known_events = lab.ok(0, "timeline -1").lines().count();
     let (loads, started) = (saturate(&lab, duration), Instant::now());
     while started.elapsed() < duration {
         pause(Duration::from_millis(250));
@@ -62,7 +62,7 @@ fn saturated_cluster_keeps_its_primaries_and_copies() {
             assert!(is_in_sync(&status) && writer.sessions() == 1, "after {:?}: {status:?}", started.elapsed());
         }
     }
-    let timeline = lab.ok(0, "timeline");
+    let timeline = lab.ok(0, "timeline -1");
     let is_fault = |event: &str| ["lost", "left behind", "fail-over"].iter().any(|word| event.contains(word));
     assert!(!timeline.lines().skip(known_events).any(is_fault), "{timeline}");
     drop(loads);
