@@ -58,7 +58,8 @@ impl Resource {
             P::LocalWrite(_) | P::LocalFlush(..) | P::PeerWrite(_) | P::EpochFlush(..) | P::ActivityRecord(_) => {
                 Class::Application
             }
-            P::LocalRead(_) | P::PeerRead(_) | P::SourceRead(_) | P::Comparison(_) | P::LockedRead(..) => Class::Read,
+            P::LocalRead(_) => Class::ApplicationRead,
+            P::PeerRead(_) | P::SourceRead(_) | P::Comparison(_) | P::LockedRead(..) => Class::Read,
             P::ProbeFlush(_) => Class::Probe,
             _ => Class::Background,
         };

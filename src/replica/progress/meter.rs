@@ -51,6 +51,9 @@ impl Coverage {
 /// What a disk operation does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica) enum Class {
+    /// A read that a local application waits for.
+    ApplicationRead,
+    /// Any other read.
     Read,
     /// A write or flush that an application may wait for.
     Application,
@@ -74,7 +77,7 @@ impl Operation {
         3 * self.volume
             + match self.class {
                 Class::Application | Class::Background => 0,
-                Class::Read => 1,
+                Class::ApplicationRead | Class::Read => 1,
                 Class::Probe => 2,
             }
     }
@@ -98,7 +101,7 @@ impl DiskMeter {
         self.completed += 1;
         self.busy.add(operation.since, now);
         self.peak.add(now, time);
-        if time >= SLOW_REQUEST && operation.class == Class::Application {
+        if time >= SLOW_REQUEST && matches!(operation.class, Class::Application | Class::ApplicationRead) {
             self.slow.add(operation.since, now);
         }
         if self.progress.len() <= operation.queue() {

@@ -1,7 +1,7 @@
 //! The faults of a cluster simulation: their kinds, frequencies and repairs.
 
 use shimai::cluster::grants::FailoverMethod;
-use shimai::replica::settings::{Congestion, Fencing};
+use shimai::replica::settings::{Congestion, Fencing, ReadBalancing};
 use shimai::wire::packet::ReplicationProtocol;
 
 use super::operator;
@@ -252,6 +252,13 @@ impl Profile {
         if self.seed % 10 == 9 {
             // Like release 0.1.0, which delays barriers but has no unordered writes.
             pair.features &= !shimai::wire::framing::Features::UNORDERED_WRITES.0;
+        }
+        if self.has_faulty_disks {
+            // The bounds of the scenarios assume that reads use the faulty disk, and that the other disk is always fast.
+            pair.volume.read_balancing = ReadBalancing::PreferLocal;
+            for disk in pair.disks.iter_mut().chain(pair.external.iter_mut().flat_map(|external| &mut external.disks)) {
+                (disk.latency_max, disk.tail) = (disk.latency_max.min(5 * MILLISECOND), 0);
+            }
         }
         pair.load.hot.iter_mut().for_each(|sector| *sector = *sector % 1500 + 2 * CLIENT_BLOCKS as u64 * BLOCK);
         (pair.load.gap, pair.load.sectors_max) = (pair.load.gap.max(100 * MILLISECOND), pair.load.sectors_max.min(16));
