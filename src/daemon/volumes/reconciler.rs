@@ -88,7 +88,6 @@ fn changed_volumes(node: &Node, previous: Option<&ClusterState>, state: &Cluster
     names
 }
 
-/// Whether the cluster has recorded a failure of the volume's service on this node.
 /// Whether nothing that `changed_volumes` compares can differ, which holds after most entries of the log.
 fn has_same_inputs(node: &Node, before: &ClusterState, now: &ClusterState) -> bool {
     let [old_versions, versions] = [before, now].map(|state| state.grants.records().map(|(_, record)| record.version));
@@ -100,6 +99,7 @@ fn has_same_inputs(node: &Node, before: &ClusterState, now: &ClusterState) -> bo
         && old_versions.eq(versions)
 }
 
+/// Whether the cluster has recorded a failure of the volume's service on this node.
 fn has_failed(state: &ClusterState, node: &Node, name: &str) -> bool {
     state.status.nodes.get(node.name()).is_some_and(|status| status.failures.iter().any(|it| it.service == name))
 }
