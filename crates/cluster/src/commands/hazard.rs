@@ -100,7 +100,7 @@ fn check_fencing(configuration: &Configuration, found: &mut Vec<Hazard>) {
                  stop needs an operator",
                 match can_fence {
                     true => "property unset stonith-enabled",
-                    false => "stonith agents    (volumes are safe without fencing; for other services, first create a device for each node)",
+                    false => "stonith create --help    (volumes are safe without fencing; for other services, first create a device for each node)",
                 },
             )
         }),
