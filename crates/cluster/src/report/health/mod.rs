@@ -271,7 +271,8 @@ pub fn of_storage(
         };
         found.extend(of_link(state, resource, nodes, advice).map(|it| it.related(relation)));
         for (node, condition) in nodes {
-            found.extend(condition.problems.iter().filter_map(|problem| of_problem(resource, node, problem)));
+            let problems = condition.problems.iter().filter(|problem| !is_reported_by_peer(problem, nodes));
+            found.extend(problems.filter_map(|problem| of_problem(resource, node, problem)));
         }
         if let Some(kib) =
             differences::reported_differences(&state.status, resource).map(differences::VerifyDifferences::kib).max()
@@ -296,6 +297,13 @@ pub fn of_storage(
     }
     found.extend(snapshots::warnings(state.catalog()));
     found
+}
+
+/// Whether a copy that was left behind has detached its disk since, which is the same fault.
+fn is_reported_by_peer(problem: &StorageProblem, nodes: &BTreeMap<&str, StorageCondition>) -> bool {
+    let StorageProblem::LeftBehind { peer, .. } = problem else { return false };
+    let of_peer = nodes.get(peer.as_str());
+    of_peer.is_some_and(|condition| condition.problems.iter().any(|it| matches!(it, StorageProblem::NoDisk { .. })))
 }
 
 /// Both nodes report a link that is down; it is one warning.

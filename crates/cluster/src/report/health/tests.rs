@@ -130,3 +130,20 @@ other: one copy
 next: why";
     assert_eq!(causes(&all).iter().flat_map(Cause::lines).collect::<Vec<_>>().join("\n"), expected);
 }
+
+#[test]
+fn hung_copy_that_both_nodes_report_is_one_cause() {
+    let mut sample = Sample::new("");
+    sample.grant(Some("a"), &["a"]);
+    for (node, peer, problem) in [
+        ("a", "b", StorageProblem::LeftBehind { peer: "b".into(), reason: "hung".into() }),
+        ("b", "a", StorageProblem::NoDisk { volume: 0, reason: None }),
+    ] {
+        publish(
+            &mut sample,
+            node,
+            StorageCondition::up(Some(peer.into()), vec![StorageProblem::Disconnected, problem]),
+        );
+        assert_eq!(health(&sample).causes.len(), 1, "{}", health(&sample));
+    }
+}
