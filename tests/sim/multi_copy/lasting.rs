@@ -97,6 +97,15 @@ pub(super) fn with_lasting_fault(seed: u64, fault: Lasting, is_pair: bool) -> Pr
     }
 }
 
+/// Some of these runs demote the Primary before its own log shows a successor.
+#[test]
+fn role_does_not_return_to_a_primary_that_is_cut_off() {
+    for seed in [217, 326] {
+        let failure = super::runner::run(any_lasting_fault(seed), false).failure;
+        assert!(failure.is_none(), "seed {seed}: {failure:?}");
+    }
+}
+
 impl Simulation {
     /// Injects the fault into a healthy resource, and checks L1 or L2. The fault ends up to 3 s after the return.
     pub(super) fn run_lasting_fault(&mut self, fault: Lasting) {

@@ -106,7 +106,11 @@ impl HandOver {
         let (Some(report), Some(record), Some(copies)) =
             (input.report, grants.record(input.resource), grants.copies(input.resource))
         else {
-            *self = Self::default();
+            // A restart of the replica does not repair its links.
+            let reach =
+                self.reach.filter(|it| !matches!(it, Reach::Ready(_)) && grants.copies(input.resource).is_some());
+            *self =
+                Self { reach, had_successor: self.had_successor, has_released: self.has_released, ..Self::default() };
             return false;
         };
         if input.epoch != Some(record.epoch) || report.primary_epoch != input.epoch {
@@ -149,9 +153,14 @@ impl HandOver {
         let is_wanted = is_counted
             && Reach::CutOff(record.epoch).is_published(&input.state.status, copies, &Reach::attribute(input.resource));
         let is_candidate = is_counted || !copies.set.has_copy(input.node);
+        if let Some(Reach::CutOff(epoch)) = self.reach {
+            // The plan may demote this node before its log shows the successor.
+            self.had_successor |=
+                Reach::Ready(epoch).is_published(&input.state.status, copies, &Reach::attribute(input.resource));
+        }
         self.reach = match self.reach {
             // The scores must last until the successor has its grant.
-            Some(Reach::CutOff(epoch)) if epoch == record.epoch && self.had_successor => self.reach,
+            Some(Reach::CutOff(epoch)) if epoch == record.epoch => self.reach,
             Some(Reach::CutOff(_)) => self.had_successor.then_some(Reach::Unproven),
             Some(Reach::Unproven) if is_candidate && !report.reaches_minimum => self.reach,
             _ => (is_wanted && report.reaches_minimum).then_some(Reach::Ready(record.epoch)),

@@ -59,7 +59,11 @@ impl MultiCopyState {
     /// Whether a `promote` call may end, given that the replica is Primary. Services should not start while writes wait
     /// for a catch-up, but a long one must not fail the promotion and start it again.
     pub(super) fn may_end_promotion(&self, now: Instant, call: &WaitingCall) -> bool {
-        self.report.as_ref().is_none_or(|report| report.is_gate_open) || now.since(call.started_at) >= call.timeout / 2
+        // The plan that moves the role of a cut-off Primary waits for this call.
+        let is_cut_off = matches!(self.hand_over.reach(), Some(Reach::CutOff(_)));
+        is_cut_off
+            || self.report.as_ref().is_none_or(|report| report.is_gate_open)
+            || now.since(call.started_at) >= call.timeout / 2
     }
 
     /// The report, if the replica made it under the latest view.
