@@ -32,7 +32,7 @@ const HUNG_FACTOR: u32 = 5;
 const SLOW_FACTOR: u32 = 10;
 /// The time per operation that no load explains. Below it, a disk with much more work than the others is only busy.
 const COST_MAX: Duration = Duration::from_millis(100);
-/// A disk is slow after so many consecutive windows, a quarter of each of which it has spent on slow requests.
+/// A disk is slow after so many windows, a quarter of each of which it has spent on slow requests. A good one cancels one.
 const SLOW_WINDOWS: u32 = 4;
 const WINDOW: Duration = Duration::from_secs(5);
 
@@ -159,7 +159,11 @@ impl Monitor {
         let verdicts: Vec<bool> = self.copies.iter().enumerate().map(is_slow).collect();
         for (history, is_slow) in self.copies.iter_mut().zip(verdicts) {
             let Some(history) = history else { continue };
-            history.slow_windows = if is_slow { history.slow_windows + 1 } else { 0 };
+            history.slow_windows = if is_slow {
+                SLOW_WINDOWS.min(history.slow_windows + 1)
+            } else {
+                history.slow_windows.saturating_sub(1)
+            };
             history.window_start = history.sample.disk;
         }
     }
