@@ -232,7 +232,12 @@ fn btrfs_pool_has_room_to_overwrite_and_trim_a_volume_with_a_snapshot() {
 fn concurrent_snapshots_do_not_take_the_same_free_space() {
     let (_file_system, lab) = lab_on_btrfs();
     // Both nodes use this file system. Each finds room for its part before either part exists.
-    lab.ok(0, &format!("volume create data --size {}M --pool files", free_mib(&lab) * 28 / 100));
+    let size_mib = free_mib(&lab) * 28 / 100;
+    lab.ok(0, &format!("volume create data --size {size_mib}M --pool files"));
+    // The snapshot of a blank volume shares nothing. Btrfs shares a whole extent for one block of it.
+    let mut client = lab.open(lab.primary("data"), "data");
+    (0..size_mib).for_each(|mib| client.write(mib * MIB, &[7; 4096]).unwrap());
+    client.flush().unwrap();
     // The command succeeds if one part was measured before the other was taken.
     println!("{:?}", lab.node(0).shimai(&["snapshot", "create", "data", "first"]));
     lab.wait_for_output(0, "timeline -1", "no room to overwrite");
