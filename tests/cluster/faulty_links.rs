@@ -14,9 +14,8 @@ use std::time::Duration;
 /// The replication ports of created volumes, as iptables takes them.
 const PORTS: &str = "17000:17999";
 
-/// How a faulty pool can show. A slow one may serve its whole queue before it completes a request, and ext4 may block the
-/// thread that submits a write.
-const OF_DISK: [CopyFault; 3] = [CopyFault::DiskHung, CopyFault::DiskSlow, CopyFault::LinkSilent];
+/// How a faulty pool can show. A slow one may serve its whole queue before it completes a request.
+const OF_DISK: [CopyFault; 2] = [CopyFault::DiskHung, CopyFault::DiskSlow];
 
 impl VolumeLab {
     /// Starts a client that writes to a volume on whichever node serves it, and waits for its first writes.
@@ -80,7 +79,7 @@ fn copy_is_left_behind_and_returns(nodes: &str, causes: &[CopyFault], inject: im
 
 #[test]
 fn three_copies_continue_without_a_hung_secondary() {
-    copy_is_left_behind_and_returns("alpha,bravo,charlie", &OF_DISK, |_, pool, _| pool.hang());
+    copy_is_left_behind_and_returns("alpha,bravo,charlie", &[CopyFault::DiskHung], |_, pool, _| pool.hang());
 }
 
 #[test]

@@ -401,6 +401,24 @@ impl BlockFile {
         }
     }
 
+    /// Keeps a hung disk from blocking the thread that submits transfers to a ring.
+    ///
+    /// A file system waits for its journal to update a file's times. For a read, and on ext4 also for a write, it does so
+    /// even in a non-blocking submission.
+    pub fn avoid_blocking_submissions(&self) {
+        use nix::fcntl::{FcntlArg, OFlag, fcntl};
+        if self.is_block_device() {
+            return;
+        }
+        if let Ok(flags) = fcntl(&self.descriptor, FcntlArg::F_GETFL) {
+            // This fails only for another user's file.
+            let _ = fcntl(&self.descriptor, FcntlArg::F_SETFL(OFlag::from_bits_retain(flags) | OFlag::O_NOATIME));
+        }
+        if statfs::fstatfs(&self.descriptor).is_ok_and(|it| it.filesystem_type() == statfs::EXT4_SUPER_MAGIC) {
+            self.descriptor.send_writes_to_workers();
+        }
+    }
+
     /// Evicts an O_DIRECT file's pages from the page cache, where a copy or restore may have left them. Otherwise every
     /// write looks them up first, which costs several times the write itself.
     ///

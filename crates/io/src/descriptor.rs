@@ -3,6 +3,7 @@
 //! An operation in flight holds a clone, so the number cannot be closed and reused for something else under it.
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use super::zeroing::Zeroing;
@@ -57,6 +58,7 @@ struct Inner {
     alignment: Alignment,
     space_unit: u32,
     zeroing: OnceLock<Zeroing>,
+    writes_need_worker: AtomicBool,
 }
 
 impl Descriptor {
@@ -64,7 +66,8 @@ impl Descriptor {
     #[must_use]
     pub fn store(fd: OwnedFd, alignment: Alignment, space_unit: u32) -> Self {
         let kind = kind_of(fd.as_fd());
-        Self(Arc::new(Inner { fd, kind, alignment, space_unit: space_unit.max(1), zeroing: OnceLock::new() }))
+        let (zeroing, writes_need_worker) = Default::default();
+        Self(Arc::new(Inner { fd, kind, alignment, space_unit: space_unit.max(1), zeroing, writes_need_worker }))
     }
 
     /// The alignment that transfers need.
@@ -107,6 +110,15 @@ impl Descriptor {
     /// Chooses how the store is zeroed. The first choice stays.
     pub(crate) fn set_zeroing(&self, zeroing: Zeroing) {
         let _ = self.0.zeroing.set(zeroing);
+    }
+
+    pub(crate) fn writes_need_worker(&self) -> bool {
+        self.0.writes_need_worker.load(Ordering::Relaxed)
+    }
+
+    /// Has io_uring start each write on a worker thread, and not on the thread that submits it.
+    pub(crate) fn send_writes_to_workers(&self) {
+        self.0.writes_need_worker.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn identity(&self) -> Identity {

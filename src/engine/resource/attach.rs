@@ -6,7 +6,7 @@ use crate::engine::disk::backing::OpenStores;
 use crate::engine::disk::diskless_reasons::DiskCommand;
 use crate::engine::disk::{reattach, size_record};
 use crate::engine::handle::{Control, ReplyCallback};
-use crate::io::block_file::Punted;
+use crate::io::block_file::{BlockFile, Punted};
 use crate::model::ids::CommandId;
 use crate::model::state::DiskState;
 use crate::replica::event::{Command, Event};
@@ -109,6 +109,7 @@ impl ResourceLoop {
                 if is_watched || !self.spec.settings.volumes[volume].disk_timeout.is_zero() {
                     // The loop cannot detect a hung disk while it is blocked on the disk itself.
                     opened.inline = Punted::None;
+                    opened.metadata.iter().chain([&opened.data]).for_each(BlockFile::avoid_blocking_submissions);
                 }
                 self.on_stores_opened(volume, &mut opened);
                 let facts = opened.facts();

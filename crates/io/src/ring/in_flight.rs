@@ -135,7 +135,9 @@ impl InFlight {
         };
         self.is_quiet = false;
         self.pending = if linked.is_some() { 2 } else { 1 };
-        let needs_worker = self.retries > 0 && self.is_disk();
+        let may_block = matches!(call, Call::Disk(DiskCall::Write { .. } | DiskCall::WriteVectors { .. }))
+            && self.descriptor().is_some_and(Descriptor::writes_need_worker);
+        let needs_worker = may_block || (self.retries > 0 && self.is_disk());
         Submission { user_data, descriptor: self.descriptor(), call, linked, needs_worker }
     }
 
