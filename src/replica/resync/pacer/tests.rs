@@ -326,3 +326,16 @@ fn resync_whose_disk_hangs_lets_other_resyncs_run() {
     model.run(4);
     assert!(!model.pacer.competes(model.instant()));
 }
+
+#[test]
+fn rest_outlasts_a_disk_that_stays_slow_after_the_run() {
+    let (mut cycle, mut commits, mut rested) = (Cycle::new(Instant::default()), 0_u64, 0);
+    for tick in 1..=1000_u64 {
+        rested = if cycle.phase() == Phase::Resting { rested + 1 } else { 0 };
+        // The client reaches its full rate of 50 per tick throughout the first rest, and 100 ms into each later one.
+        commits += if rested > 2 || rested > 0 && tick < 20 { 50 } else { 1 };
+        let load = Load { requests: [0, commits, 0, 0, 0, 0], yielding: 0 };
+        cycle.on_load(Instant::from_nanos(tick * 50_000_000), load, Duration::ZERO, true);
+    }
+    assert!(commits >= 25_000, "{commits}");
+}
