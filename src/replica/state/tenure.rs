@@ -33,6 +33,11 @@ impl Resource {
     pub(in crate::replica) fn on_generations_assigned(&mut self, generations: Vec<GenerationId>) {
         self.peers.indices().for_each(|peer| self.give_up_kept_writes(peer));
         for (volume, generation) in self.volumes.indices().zip(generations) {
+            // After a crash, only some volumes may lack their generation. The peer may have the others' from a resync,
+            // and starting one of those again would hide that writing alone needs a new one.
+            if self.superblock(volume.0).is_some_and(|it| it.generations.current.same_as(generation)) {
+                continue;
+            }
             for peer in self.peers.indices() {
                 if self.volumes[volume].disk_state >= DiskState::Consistent {
                     self.volumes[volume].generations.next_uuid = Some(generation);

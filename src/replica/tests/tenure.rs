@@ -119,6 +119,20 @@ fn lost_peer_leaves_the_in_sync_set_before_any_reply_without_it() {
     assert_eq!((fixture.state().pdsk, fixture.bits()), (DiskState::Outdated, vec![3]));
 }
 
+/// The order is repeated if another volume of the resource has missed it in a crash.
+#[test]
+fn repeated_advance_does_not_let_a_primary_write_alone_under_a_shared_generation() {
+    let mut fixture = Fixture::with_settings(managed());
+    fixture.complete_handshake(&EQUAL);
+    lose(&mut fixture);
+    fixture.event(Event::Advance(vec![COMMON]));
+    grant(&mut fixture, true, false);
+    fixture.command(Command::Primary { force: false });
+    let write = fixture.write(3, 1);
+    assert_eq!(replied(&fixture, write), Some(true));
+    assert_ne!(current(&fixture), COMMON.masked());
+}
+
 /// A local generation beside the successor's would look like a split brain.
 #[test]
 fn a_promotion_that_loses_its_peer_begins_no_generation_by_itself() {
