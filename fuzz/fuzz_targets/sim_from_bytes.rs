@@ -5,6 +5,8 @@
 
 #[path = "../../tests/sim"]
 mod sim {
+    pub(crate) mod activity_log;
+    pub(crate) mod automatic_resync;
     pub(crate) mod checkpoints;
     pub(crate) mod client;
     pub(crate) mod clock;
