@@ -123,7 +123,10 @@ impl Simulation {
         }
         if has_lost_writes {
             self.count("promotions that lose unflushed writes");
-            if self.faults.injected <= 1 {
+            // The first forced promotion may choose a remote site with one copy, where no other copy has the writes.
+            let site = self.profile.set.site_of(NAMES[source]).filter(|site| *site != self.profile.set.site);
+            let is_only_copy = self.profile.set.copies().filter(|(_, it)| Some(it.site) == site).count() == 1;
+            if self.faults.injected <= 1 && !is_only_copy {
                 self.fail("R1", format_args!("one fault has lost writes: {} lacks them and serves", NAMES[source]));
             }
         }
