@@ -20,19 +20,19 @@ use crate::io::random::fill_random;
 use crate::io::task::spawn;
 use crate::manager::Manager;
 
-use super::arguments::Arguments;
-use super::certificates::Certificates;
-use super::collector::StatusCollector;
-use super::config_files;
-use super::error::RequestError;
-use super::member_recovery::StoreRecovery;
-use super::nbd_ports::{self, NbdPorts};
-use super::node_ids;
-use super::resource_locks::ResourceLocks;
-use super::resync_cycle;
-use super::running::RunningResource;
 use super::settings::{ManagerLink, ResourceContext, digests, extended_specification};
-use super::volumes::{self, LocalVolumes};
+use crate::daemon::host::arguments::Arguments;
+use crate::daemon::host::certificates::Certificates;
+use crate::daemon::host::config_files;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::member::member_recovery::StoreRecovery;
+use crate::daemon::monitoring::collector::StatusCollector;
+use crate::daemon::resources::nbd_ports::{self, NbdPorts};
+use crate::daemon::resources::node_ids;
+use crate::daemon::resources::resource_locks::ResourceLocks;
+use crate::daemon::resources::resync_cycle;
+use crate::daemon::resources::running::RunningResource;
+use crate::daemon::storage::volumes::{self, LocalVolumes};
 
 /// The number of handler start and exit events buffered for `events` clients. An incident causes a few per resource,
 /// and may hit a hundred resources at once.
@@ -57,7 +57,7 @@ pub(super) struct Node {
     managed: Mutex<BTreeMap<String, ManagerLink>>,
     /// The cluster manager, while this node belongs to a cluster.
     pub(super) manager: Arc<tokio::sync::RwLock<Option<Arc<Manager>>>>,
-    pub(super) copy_manager: super::multi_copy::ManagerSlot,
+    pub(super) copy_manager: crate::daemon::resources::multi_copy::ManagerSlot,
     /// What restarts the manager after its store has failed.
     pub(super) recovery: StoreRecovery,
     /// The per-resource locks for bringing a resource up or down.
@@ -65,13 +65,13 @@ pub(super) struct Node {
     pub(super) collector: StatusCollector,
     pub(super) nbd_ports: NbdPorts,
     pub(super) devices: super::devices::Devices,
-    pub(super) snapshots: super::snapshots::Snapshots,
-    pub(super) pool_usage: super::pools::UsageCache,
+    pub(super) snapshots: crate::daemon::storage::snapshots::Snapshots,
+    pub(super) pool_usage: crate::daemon::storage::pools::UsageCache,
     pub(super) volumes: LocalVolumes,
-    pub(super) storage_reports: Arc<super::storage_reports::StorageReports>,
-    pub(super) health: super::health::HealthCache,
-    pub(super) resumptions: super::resume::Resumptions,
-    pub(super) replacement: super::replacement::Replacement,
+    pub(super) storage_reports: Arc<crate::daemon::monitoring::storage_reports::StorageReports>,
+    pub(super) health: crate::daemon::monitoring::health::HealthCache,
+    pub(super) resumptions: crate::daemon::devices::resume::Resumptions,
+    pub(super) replacement: crate::daemon::member::replacement::Replacement,
     /// The port that serves all resources by export name.
     pub(super) shared_port: Option<SocketAddr>,
     /// Held for reading while a resource starts. Shutdown takes it for writing once, so that it sees every resource.
@@ -111,19 +111,19 @@ impl Node {
             handler_calls: broadcast::Sender::new(HANDLER_CALLS_MAX),
             managed: Mutex::default(),
             manager: Arc::default(),
-            copy_manager: super::multi_copy::ManagerSlot::default(),
+            copy_manager: crate::daemon::resources::multi_copy::ManagerSlot::default(),
             recovery: StoreRecovery::default(),
             resource_locks: ResourceLocks::default(),
             collector: StatusCollector::default(),
             nbd_ports: NbdPorts::default(),
             devices: super::devices::Devices::default(),
-            snapshots: super::snapshots::Snapshots::default(),
-            pool_usage: super::pools::UsageCache::default(),
+            snapshots: crate::daemon::storage::snapshots::Snapshots::default(),
+            pool_usage: crate::daemon::storage::pools::UsageCache::default(),
             volumes: LocalVolumes::default(),
             storage_reports: Arc::default(),
             health: Default::default(),
-            resumptions: super::resume::Resumptions::default(),
-            replacement: super::replacement::Replacement::new(),
+            resumptions: crate::daemon::devices::resume::Resumptions::default(),
+            replacement: crate::daemon::member::replacement::Replacement::new(),
             shared_port: None,
             starting: tokio::sync::RwLock::default(),
             shutdown_phase: watch::Sender::new(ShutdownPhase::NotRequested),
@@ -369,7 +369,7 @@ impl Node {
             return Err(RequestError::ShuttingDown);
         }
         self.refuse_resync_cycle(config, &resource)?;
-        let multi_copy = super::multi_copy::prepare_start(self, config, &resource)?;
+        let multi_copy = crate::daemon::resources::multi_copy::prepare_start(self, config, &resource)?;
         let mut seed = [0; 32];
         fill_random(&mut seed).map_err(|source| RequestError::System { action: "get random bytes".into(), source })?;
         let mut nbd = vec![NbdListen::Unix(self.nbd_socket(&resource.name))];
@@ -416,13 +416,13 @@ impl Node {
         let running = Arc::new(RunningResource::start(spec, extensions, resource).await?);
         running.observe(self.storage_reports.observer(&name));
         let sizes = running.watch_differences();
-        spawn(super::differences::report_to_cluster(Arc::clone(&self.manager), name.clone(), sizes));
+        spawn(crate::daemon::resources::differences::report_to_cluster(Arc::clone(&self.manager), name.clone(), sizes));
         let (run_dir, sizes) = (self.run_dir().to_owned(), running.watch_sizes());
-        super::multi_copy::forward_views(self, &running, sizes.clone());
-        spawn(super::local_devices::grow_on_resize(run_dir, Arc::downgrade(&running), sizes));
+        crate::daemon::resources::multi_copy::forward_views(self, &running, sizes.clone());
+        spawn(crate::daemon::resources::local_devices::grow_on_resize(run_dir, Arc::downgrade(&running), sizes));
         self.running().insert(name, Arc::clone(&running));
         self.snapshots.resource_started.notify_one();
-        super::automatic_options::apply(self, config, &running)?;
+        crate::daemon::resources::automatic_options::apply(self, config, &running)?;
         Ok(running)
     }
 

@@ -17,20 +17,20 @@ use nix::unistd::{AccessFlags, Pid, access, getppid};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::arguments::{Arguments, Invocation};
-use super::certificates::Certificates;
 use super::devices::{self, Devices};
-use super::http::HttpServer;
-use super::journald::{JournaldFormat, JournaldWriter};
-use super::log_fields::EscapedFields;
-use super::log_filter;
 use super::member;
-use super::nbd_ports;
 use super::node::{Node, ShutdownPhase};
-use super::operate;
-use super::server;
-use super::telemetry;
 use crate::control::replacement::HANDOVER_FILE;
+use crate::daemon::host::arguments::{Arguments, Invocation};
+use crate::daemon::host::certificates::Certificates;
+use crate::daemon::host::journald::{JournaldFormat, JournaldWriter};
+use crate::daemon::host::log_fields::EscapedFields;
+use crate::daemon::host::log_filter;
+use crate::daemon::monitoring::telemetry;
+use crate::daemon::resources::nbd_ports;
+use crate::daemon::resources::operate;
+use crate::daemon::transport::http::HttpServer;
+use crate::daemon::transport::server;
 use crate::engine::shared_port::SharedPort;
 use crate::io::task::{boxed, spawn};
 use crate::io::{backend, descriptor_limit, listeners, unix};
@@ -205,12 +205,12 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut sighup = signal(SignalKind::hangup())?;
     let mut shutdown_phase = node.shutdown_phase.subscribe();
-    let takeover = super::resume::prepare(&node).await;
+    let takeover = crate::daemon::devices::resume::prepare(&node).await;
     let http_server = HttpServer::open(&node).await?;
     nbd_ports::reserve(&node).await;
     spawn(telemetry::export(Arc::clone(&node)));
-    super::open_ports::warnings(&node).iter().for_each(|warning| tracing::warn!("{warning}"));
-    spawn(super::storage_reports::publish(Arc::clone(&node)));
+    crate::daemon::resources::open_ports::warnings(&node).iter().for_each(|warning| tracing::warn!("{warning}"));
+    spawn(crate::daemon::monitoring::storage_reports::publish(Arc::clone(&node)));
     spawn(feed_systemd_watchdog());
     let _device_socket = devices::listen(Arc::clone(&node))?;
     let server = spawn(server::serve(Arc::clone(&node), listener));
@@ -220,7 +220,7 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     // A planned replacement keeps the resources that were up, and no others.
     let is_up_wanted = is_up_wanted && !takeover.is_planned;
-    spawn(super::resume::run(Arc::clone(&node), takeover));
+    spawn(crate::daemon::devices::resume::run(Arc::clone(&node), takeover));
     if is_up_wanted {
         // Use a separate task, so that a hung disk cannot block a shutdown request.
         spawn(up_all(Arc::clone(&node)));
@@ -235,7 +235,7 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     }
     node.shutdown_phase.send_replace(ShutdownPhase::Started);
     if let Some(deadline) = node.replacement.deadline().await {
-        super::replacement::hand_over(&node, deadline).await;
+        crate::daemon::member::replacement::hand_over(&node, deadline).await;
         tokio::time::sleep(FINAL_REPLY_DELAY).await;
         // Dropping the node would wait for the thread of a resource whose disk hangs.
         std::mem::forget(node);

@@ -10,13 +10,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
-use super::arguments::Arguments;
 use super::node::{Node, ShutdownPhase};
-use super::server::ReplySink;
-use super::{operate, server, verbs};
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
 use crate::control::{Request, Response, Verb, encode};
+use crate::daemon::host::arguments::Arguments;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::resources::operate;
+use crate::daemon::transport::{server, verbs};
 use crate::engine::offline::{MetadataLocation, NewMetadata, create_md};
 use crate::io::block_file::{BlockFile, Mode};
 use crate::io::task::spawn;
@@ -59,7 +60,12 @@ impl Fixture {
         let command_line = ["shimaid", "--config", &config, "--run-dir", &run_dir];
         let arguments = Arguments::parse_from(command_line.iter().chain(options));
         Self {
-            node: Arc::new(Node::new(arguments, name.into(), super::certificates::Certificates::default(), Vec::new())),
+            node: Arc::new(Node::new(
+                arguments,
+                name.into(),
+                crate::daemon::host::certificates::Certificates::default(),
+                Vec::new(),
+            )),
             directory: dir,
         }
     }

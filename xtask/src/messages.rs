@@ -37,9 +37,9 @@ const EXCLUDED_MODULES: &[&str] = &[
     "config/sample",
     "watch/runbook",
     // These write to the log or the network.
-    "daemon/arguments",
-    "daemon/http",
-    "daemon/telemetry",
+    "daemon/host/arguments",
+    "daemon/transport/http",
+    "daemon/monitoring/telemetry",
     "io/ring",
     "nbd/negotiation",
     "nbd/numbers",

@@ -13,7 +13,7 @@ use crate::steps::{output, run};
 
 /// The Python and JavaScript files of release 0.1.0, which are not linted. Do not add to this list.
 const EXEMPT: &[&str] = &[
-    "src/daemon/http/page/page.js",
+    "src/daemon/transport/http/page/page.js",
     "tests/tools/export_name.py",
     "tests/tools/illegal_requests.py",
     "tests/tools/leave_unread.py",
@@ -133,8 +133,8 @@ mod tests {
             ("tests/tools/kernel/init", "#!/bin/busybox sh", Some(Language::Busybox)),
             ("tests/tools/new.py", "import sys", Some(Language::Python)),
             ("packaging/new", "#!/usr/bin/python3 -u", Some(Language::Python)),
-            ("src/daemon/http/page/new.js", "", Some(Language::JavaScript)),
-            ("src/daemon/http/page/page.js", "", None),
+            ("src/daemon/transport/http/page/new.js", "", Some(Language::JavaScript)),
+            ("src/daemon/transport/http/page/page.js", "", None),
             ("tests/golden/data/import/input.sh", "#!/bin/sh", None),
             ("src/lib.rs", "#![deny(missing_docs)]", None),
             ("README.md", "# shimai", None),

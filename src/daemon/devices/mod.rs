@@ -16,6 +16,7 @@
 mod choice;
 mod nbd;
 mod requests;
+pub(super) mod resume;
 mod ublk;
 
 use std::collections::BTreeMap;
@@ -31,7 +32,7 @@ use tokio::sync::watch;
 pub(super) use self::choice::would_use_fuse;
 pub(super) use self::requests::listen;
 use super::node::Node;
-use super::running::RunningResource;
+use crate::daemon::resources::running::RunningResource;
 use crate::io::random::random_u64;
 use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::agents::{FrontEnd, KernelDevice, fail_device, flush_device, start_device_timeout};

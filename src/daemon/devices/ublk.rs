@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::{blocking, configure_queue};
-use crate::daemon::running::RunningResource;
+use crate::daemon::resources::running::RunningResource;
 use crate::engine::{UblkAttachment, UblkMessage};
 use crate::io::ublk::{QUEUE_DEPTH, UblkDevice, UblkGeometry, UblkQueue};
 use crate::manager::agents::{ExportInfo, KernelDevice};

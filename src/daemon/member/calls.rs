@@ -7,12 +7,15 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::mpsc;
 
+use super::volume_definitions;
 use crate::cluster::catalog::CATALOG_LEVEL;
-use crate::daemon::member_calls::reply;
+use crate::daemon::host::member_calls::reply;
+use crate::daemon::monitoring::health;
 use crate::daemon::node::Node;
-use crate::daemon::rollout::{ActiveRollouts, PhaseRequest};
-use crate::daemon::storage_commands::{adopt, probe, users};
-use crate::daemon::{health, multi_copy, nbd_ports, pools, schedules, snapshots, volume_definitions};
+use crate::daemon::resources::rollout::{ActiveRollouts, PhaseRequest};
+use crate::daemon::resources::{multi_copy, nbd_ports};
+use crate::daemon::service::storage_commands::{adopt, probe, users};
+use crate::daemon::storage::{pools, schedules, snapshots};
 use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::consensus::MemberCall;
 use crate::manager::{CATALOG_LEVEL_REQUEST, DEFINITION_REQUEST};
@@ -67,7 +70,7 @@ pub(super) async fn serve(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<M
     while let Some((call, node)) = calls.recv().await.zip(node.upgrade()) {
         match Request::decode(&call.body) {
             Some(request) => dispatch(node, request, call, &mut rollouts),
-            None => call.refuse(crate::daemon::member_calls::UNSUPPORTED),
+            None => call.refuse(crate::daemon::host::member_calls::UNSUPPORTED),
         }
     }
 }

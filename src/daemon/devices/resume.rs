@@ -1,0 +1,304 @@
+//! Continues the work of the previous daemon: brings its resources up again, and takes over or fails their block devices.
+//!
+//! After a planned replacement this covers every resource that was up. After a crash it covers only those with a waiting device.
+//!
+//! Elsewhere: whether a promotion continues (`replica::resume`), resources that the cluster manages (`cluster::controller`), and the
+//! previous daemon's part (`replacement`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::sync::watch;
+
+use crate::cluster::controller::{CRASH_RESUME_TIMEOUT, REPLACEMENT_TIMEOUT, Resumption};
+use crate::control::Verb;
+use crate::control::replacement::HANDOVER_FILE;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::member::manager_bridge;
+use crate::daemon::node::Node;
+use crate::daemon::resources::operate;
+use crate::engine::{Predecessor, ResumeFile, ResumeSpec};
+use crate::io::clock;
+use crate::io::task::boxed;
+use crate::manager::agents::{KernelDevice, fail_devices, local_devices};
+use crate::model::time::Instant;
+use crate::replica::ResumeRefusal;
+
+/// How much longer than its deadline a resource's thread may take to report why it has given up.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
+
+/// What a daemon leaves for its successor in a planned replacement.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::daemon) struct Handover {
+    /// The kernel's boot id. The deadline and the resume records are void after a reboot.
+    boot: String,
+    deadline_nanos: u64,
+    /// The resources that were up.
+    resources: BTreeMap<String, HandedResource>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::daemon) struct HandedResource {
+    /// The file that the resource was started from. `None` if the cluster manager runs it.
+    pub(in crate::daemon) configuration: Option<PathBuf>,
+    pub(in crate::daemon) is_primary: bool,
+}
+
+impl Handover {
+    pub(in crate::daemon) fn new(deadline: Instant, resources: BTreeMap<String, HandedResource>) -> Self {
+        Self { boot: boot_id(), deadline_nanos: deadline.as_nanos(), resources }
+    }
+
+    pub(in crate::daemon) fn write(&self, run_dir: &Path) -> std::io::Result<()> {
+        std::fs::write(run_dir.join(HANDOVER_FILE), serde_json::to_vec(self)?)
+    }
+
+    /// Reads the file, unless it is from another boot or its deadline has passed.
+    fn read(run_dir: &Path) -> Option<Self> {
+        let handover: Self = serde_json::from_slice(&std::fs::read(run_dir.join(HANDOVER_FILE)).ok()?).ok()?;
+        (handover.boot == boot_id() && clock::now().as_nanos() < handover.deadline_nanos).then_some(handover)
+    }
+}
+
+fn boot_id() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
+}
+
+/// The state of this daemon's takeover.
+#[derive(Debug, Default)]
+pub(in crate::daemon) struct Resumptions {
+    pending: Mutex<Pending>,
+    progress: watch::Sender<Progress>,
+}
+
+#[derive(Debug, Default)]
+struct Pending {
+    /// The promotions that the next start of each resource is to continue.
+    predecessors: BTreeMap<String, Predecessor>,
+    for_manager: Option<Resumption>,
+    /// The file that each resource was last started from.
+    configurations: BTreeMap<String, PathBuf>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    is_running: bool,
+    /// By resource, the result of the takeover once there is one.
+    results: BTreeMap<String, Option<Result<(), String>>>,
+}
+
+impl Resumptions {
+    fn pending(&self) -> MutexGuard<'_, Pending> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What the thread of a starting resource needs. Only its first start can continue a promotion.
+    pub(in crate::daemon) fn spec_for(&self, run_dir: &Path, name: &str, configuration: &Path) -> ResumeSpec {
+        let mut pending = self.pending();
+        pending.configurations.insert(name.to_owned(), configuration.to_owned());
+        let predecessor = pending.predecessors.remove(name);
+        ResumeSpec { path: ResumeFile::path(run_dir, name), configuration: configuration.to_owned(), predecessor }
+    }
+
+    /// The file that a running resource was started from.
+    pub(in crate::daemon) fn configuration_of(&self, name: &str) -> Option<PathBuf> {
+        self.pending().configurations.get(name).cloned()
+    }
+
+    /// What the first cluster manager of this daemon continues.
+    pub(in crate::daemon) fn take_for_manager(&self) -> Option<Resumption> {
+        self.pending().for_manager.take()
+    }
+
+    fn has_failed(&self, name: &str) -> bool {
+        matches!(self.progress.borrow().results.get(name), Some(Some(Err(_))))
+    }
+
+    pub(in crate::daemon) fn is_running(&self) -> bool {
+        self.progress.borrow().is_running
+    }
+}
+
+/// The work that [`prepare`] has found.
+pub(in crate::daemon) struct Takeover {
+    /// Whether the previous daemon was replaced by a command.
+    pub(in crate::daemon) is_planned: bool,
+    resources: Vec<ResourceTakeover>,
+}
+
+struct ResourceTakeover {
+    name: String,
+    /// The file to start the resource from. `None` if the cluster manager starts it.
+    configuration: Option<PathBuf>,
+    /// Receives whether its promotion continues. `None` for a Secondary.
+    outcome: Option<UnboundedReceiver<Result<u64, ResumeRefusal>>>,
+    deadline: Instant,
+}
+
+/// Finds what the previous daemon has left, and fails the devices that cannot continue. Call it before anything can start a resource.
+pub(in crate::daemon) async fn prepare(node: &Node) -> Takeover {
+    let (run_dir, now) = (node.run_dir(), clock::now());
+    let handover = Handover::read(run_dir);
+    let planned_deadline = handover.as_ref().map(|handover| Instant::from_nanos(handover.deadline_nanos));
+    let handed = handover.map(|handover| handover.resources).unwrap_or_default();
+    let deadline_for = |is_managed| {
+        planned_deadline.unwrap_or(now + if is_managed { CRASH_RESUME_TIMEOUT } else { REPLACEMENT_TIMEOUT })
+    };
+    let devices: Vec<(String, u64)> =
+        local_devices(run_dir).into_iter().filter_map(|device| Some((device.resource, device.promotion_id?))).collect();
+    let names: BTreeSet<&String> = handed.keys().chain(devices.iter().map(|(name, _)| name)).collect();
+    let (mut resources, mut results, mut grants) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    for name in names {
+        let was_primary = handed.get(name).is_some_and(|handed| handed.is_primary);
+        let is_wanted = |file: &ResumeFile| was_primary || devices.contains(&(name.clone(), file.record.promotion));
+        let file = ResumeFile::read(&ResumeFile::path(run_dir, name))
+            .filter(|file| file.record.is_complete && is_wanted(file));
+        fail_devices(run_dir, name, file.as_ref().map(|file| file.record.promotion)).await;
+        let configuration = handed.get(name).and_then(|handed| handed.configuration.clone());
+        let mut resource =
+            ResourceTakeover { name: name.clone(), configuration, outcome: None, deadline: deadline_for(false) };
+        let mut result = None;
+        match file {
+            Some(ResumeFile { configuration, record }) => {
+                grants.extend(record.grant.map(|grant| (name.clone(), grant)));
+                let ((outcome, receiver), deadline) = (unbounded_channel(), deadline_for(record.grant.is_some()));
+                resource.configuration = record.grant.is_none().then_some(configuration);
+                (resource.outcome, resource.deadline) = (Some(receiver), deadline);
+                node.resumptions.pending().predecessors.insert(name.clone(), Predecessor { record, deadline, outcome });
+            }
+            None if was_primary || !handed.contains_key(name) => {
+                let why = "the previous daemon has left no record that it was the only Primary and had every write on its disks";
+                tracing::warn!(resource = name, "this node does not continue as Primary: {why}");
+                result = Some(Err(why.to_owned()));
+            }
+            None => {}
+        }
+        results.insert(name.clone(), result);
+        resources.push(resource);
+    }
+    let is_planned = planned_deadline.is_some();
+    if is_planned || !grants.is_empty() {
+        node.resumptions.pending().for_manager = Some(Resumption::new(is_planned, deadline_for(true), grants));
+    }
+    node.resumptions.progress.send_replace(Progress { is_running: is_planned || !results.is_empty(), results });
+    Takeover { is_planned, resources }
+}
+
+/// Performs the takeover. Call it after the cluster manager has started, if there is one.
+pub(in crate::daemon) async fn run(node: Arc<Node>, takeover: Takeover) {
+    // A manager that starts later, or in a new cluster, has nothing to continue.
+    node.resumptions.take_for_manager();
+    let mut tasks = tokio::task::JoinSet::new();
+    for resource in takeover.resources {
+        tasks.spawn(boxed(take_over(Arc::clone(&node), resource, takeover.is_planned)));
+    }
+    tasks.join_all().await;
+    if let Some(manager) = node.try_manager().filter(|_| node.resumptions.is_running()) {
+        manager.wait_for_replacement_step().await;
+    }
+    // Until here, another crash leaves the same work to the next daemon.
+    let _ = std::fs::remove_file(node.run_dir().join(HANDOVER_FILE));
+    node.resumptions.progress.send_modify(|progress| progress.is_running = false);
+}
+
+async fn take_over(node: Arc<Node>, mut resource: ResourceTakeover, is_planned: bool) {
+    let limit = resource.deadline.since(clock::now()) + REPORT_DELAY;
+    let promotion = tokio::time::timeout(limit, continue_promotion(&node, &mut resource)).await;
+    let name = resource.name;
+    let result = match promotion.unwrap_or_else(|_| Err(ResumeRefusal::TimedOut.to_string())) {
+        Ok(Some(promotion)) => match node.require(&name) {
+            Ok(running) => {
+                crate::daemon::resources::local_devices::take_over(&node, &running, promotion, is_planned).await
+            }
+            Err(error) => Err(error.to_string()),
+        },
+        other => other.map(|_| ()),
+    };
+    if let Err(why) = &result {
+        tracing::warn!(resource = name, "cannot take over from the previous daemon: {why}");
+        if node.resumptions.pending().predecessors.remove(&name).is_some() {
+            let _ = std::fs::remove_file(ResumeFile::path(node.run_dir(), &name));
+        }
+        fail_devices(node.run_dir(), &name, None).await;
+    }
+    node.resumptions
+        .progress
+        .send_modify(|progress| _ = progress.results.entry(name).or_default().get_or_insert(result));
+}
+
+/// Brings the resource up, and returns the id of its promotion if it has one that continues.
+async fn continue_promotion(node: &Arc<Node>, resource: &mut ResourceTakeover) -> Result<Option<u64>, String> {
+    if let Some(configuration) = resource.configuration.clone() {
+        if manager_bridge::has_grants(node, &resource.name).await.is_some() {
+            return Err("the cluster manages the resource, but does not grant it".to_owned());
+        }
+        let (node, name) = (Arc::clone(node), resource.name.clone());
+        let up = operate::run_uncancellable(async move {
+            let out = ReplySink::discarding();
+            let _guard = node.resource_locks.acquire(&name, Verb::Up, &out).await;
+            operate::bring_up(&node, &node.config(configuration.to_str())?, &name, None, &out).await
+        });
+        up.await.map_err(|error| error.to_string())?;
+    }
+    let Some(outcome) = &mut resource.outcome else { return Ok(None) };
+    outcome.recv().await.unwrap_or(Err(ResumeRefusal::Demoted)).map(Some).map_err(|refusal| refusal.to_string())
+}
+
+/// Waits until the takeover of one resource, or all of it, has ended. Returns whether that took any time.
+///
+/// # Errors
+/// A resource was not taken over.
+pub(in crate::daemon) async fn wait(node: &Node, resource: Option<&str>) -> Result<bool, RequestError> {
+    let has_ended = |progress: &Progress| match resource {
+        Some(name) => progress.results.get(name).is_none_or(Option::is_some),
+        None => !progress.is_running,
+    };
+    if let Some(running) = resource.and_then(|name| node.find(name)).filter(|_| !node.resumptions.is_running())
+        && node.resumptions.has_failed(running.name())
+        && let promotion @ Some(_) = running.promotion_id().await
+        // A promotion continues although its device could not.
+        && !KernelDevice::all(node.run_dir()).iter().any(|device| device.has_failed && device.promotion_id == promotion)
+    {
+        // The node has been promoted again since the failure.
+        node.resumptions.progress.send_modify(|progress| _ = progress.results.remove(running.name()));
+    }
+    let mut progress = node.resumptions.progress.subscribe();
+    let has_waited = !has_ended(&progress.borrow());
+    let progress = progress.wait_for(has_ended).await.map_err(|_| RequestError::Interrupted)?;
+    let results = progress.results.iter().filter(|(name, _)| resource.is_none_or(|resource| resource == *name));
+    let failure = |(name, result): (&String, &Option<Result<(), String>>)| {
+        let why = result.clone()?.err()?;
+        let message = format!("the new daemon has not taken over {name}: {why}");
+        Some((name.clone(), RequestError::Cluster { message, is_usage: false, next: Some(format!("why {name}")) }))
+    };
+    RequestError::of_several(results.filter_map(failure).collect()).map(|()| has_waited)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The daemon that reads the file may be a later release than the one that wrote it.
+    #[test]
+    fn released_handover_is_read_and_written_unchanged() {
+        let text = include_str!("../../../tests/compat/run_directory/replacement.json");
+        let handover: Handover = serde_json::from_str(text).unwrap();
+        assert_eq!(handover.resources["data"], HandedResource { configuration: None, is_primary: true });
+        assert_eq!(serde_json::to_string(&handover).unwrap(), text.trim_end());
+    }
+
+    #[test]
+    fn handover_is_void_after_its_deadline_or_a_reboot() {
+        let dir = tempfile::tempdir().unwrap();
+        let is_read = |handover: Handover| handover.write(dir.path()).is_ok() && Handover::read(dir.path()).is_some();
+        let valid = || Handover::new(clock::now() + Duration::from_secs(3600), BTreeMap::new());
+        assert!(is_read(valid()));
+        assert!(!is_read(Handover::new(clock::now(), BTreeMap::new())));
+        assert!(!is_read(Handover { boot: "another".into(), ..valid() }));
+    }
+}

@@ -1,0 +1,235 @@
+//! The errors of admin requests, and their responses and exit codes.
+
+use crate::cluster::catalog::CatalogError;
+use crate::control::refusal::{ConfigurationRefusal, EXIT_FAILURE};
+use crate::control::{Response, Verb};
+use crate::engine::EngineError;
+use crate::replica::refusal::{Code, Refusal};
+
+use crate::daemon::resources::generation_ids::ReadError;
+use crate::daemon::settings::SettingsError;
+
+/// The exit code for a usage error or an unknown resource.
+const EXIT_USAGE: i32 = 1;
+/// The exit code of a wait command that timed out.
+const EXIT_WAITED: i32 = 5;
+/// The exit code of a request that could not be attempted.
+const EXIT_EXECUTION: i32 = 20;
+
+/// The reason why an admin request failed.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::daemon) enum RequestError {
+    /// The replica state machine refused the request.
+    #[error("{0}")]
+    Refused(Refusal),
+    /// The resource's engine cannot be started or reached.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// The configuration cannot be read.
+    #[error("{message}")]
+    NoConfiguration {
+        /// A message that names the file and the cause.
+        message: String,
+    },
+    /// The configuration has errors.
+    #[error("{message}")]
+    Configuration {
+        /// A message with the position and cause of the errors.
+        message: String,
+    },
+    /// The configuration uses an unsupported feature.
+    #[error("{message}")]
+    Unsupported {
+        /// A message that names the feature.
+        message: String,
+    },
+    /// There is no such resource or volume.
+    #[error("{message}")]
+    Unknown {
+        /// A message that names what was requested and what exists.
+        message: String,
+    },
+    /// There is no such resource. The message is that of `drbdadm status`.
+    #[error("No such resource")]
+    NoSuchResource,
+    /// The resource is configured but not running.
+    #[error("{name} is not up on this node")]
+    NotUp {
+        /// The resource name.
+        name: String,
+    },
+    /// The resource's thread exited unexpectedly.
+    #[error("the thread of {name} exited unexpectedly, so {name} is not served; see the daemon's log")]
+    ThreadExited {
+        /// The resource name.
+        name: String,
+    },
+    /// The daemon is shutting down.
+    #[error("shimaid is shutting down and brings up no more resources")]
+    ShuttingDown,
+    /// The task that ran the request panicked or was cancelled.
+    #[error("the operation was aborted; see the daemon's log")]
+    Interrupted,
+    /// Metadata cannot be read.
+    #[error(transparent)]
+    Metadata(#[from] ReadError),
+    /// A system call failed.
+    #[error("cannot {action}: {source}")]
+    System {
+        /// The operation that failed.
+        action: String,
+        /// The operating system's error.
+        source: std::io::Error,
+    },
+    /// The request's timeout expired.
+    #[error("timed out after {seconds:.0} s; waited for: {waited_for}")]
+    TimedOut {
+        /// The time waited, in seconds.
+        seconds: f64,
+        /// What the request was waiting for.
+        waited_for: String,
+        /// The request's verb. Wait verbs have their own exit code.
+        verb: Verb,
+    },
+    /// A cluster command failed or was refused.
+    #[error("{message}")]
+    Cluster {
+        /// The error message.
+        message: String,
+        /// Whether this is a usage error.
+        is_usage: bool,
+        /// The suggested next command, without the program name.
+        next: Option<String>,
+    },
+    /// The errors of a request on several resources, each with the resource's name.
+    #[error("{}", format_several(.0))]
+    Several(Vec<(String, RequestError)>),
+}
+
+impl From<SettingsError> for RequestError {
+    fn from(error: SettingsError) -> Self {
+        let message = error.to_string();
+        let code = match error {
+            SettingsError::Stonith { .. } => ConfigurationRefusal::StonithNeedsBOrC,
+            SettingsError::Congestion { .. } => ConfigurationRefusal::PullAheadNeedsA,
+            _ => return Self::Unsupported { message },
+        };
+        Self::Refused(Refusal::configuration(code, message).next("lint"))
+    }
+}
+
+impl From<CatalogError> for RequestError {
+    fn from(error: CatalogError) -> Self {
+        Self::Cluster { message: error.message, is_usage: error.is_usage, next: error.next }
+    }
+}
+
+/// Whether the error means that the replication address is already in use.
+fn is_address_in_use(error: &EngineError) -> bool {
+    matches!(error, EngineError::Listen(error) if error.is_in_use())
+}
+
+/// Formats each resource's error, followed by its suggested next command.
+fn format_several(errors: &[(String, RequestError)]) -> String {
+    let mut lines = vec![format!("{} resources failed", errors.len())];
+    for (name, error) in errors {
+        let response = error.response();
+        lines.extend(response.complaint().map(|error_response| format!("{name}: {error_response}")));
+        if let Response::Refused { next: Some(next), .. } | Response::Failed { next: Some(next), .. } = response {
+            lines.push(format!("next: shimai {next}"));
+        }
+    }
+    lines.join("\n")
+}
+
+impl RequestError {
+    /// Combines the errors of several resources. Returns `Ok` if there are none.
+    pub(in crate::daemon) fn of_several(errors: Vec<(String, RequestError)>) -> Result<(), Self> {
+        if errors.is_empty() { Ok(()) } else { Err(Self::Several(errors)) }
+    }
+
+    /// The exit code of the command.
+    pub(in crate::daemon) fn exit_code(&self) -> i32 {
+        match self {
+            Self::Refused(refusal) => match refusal.code {
+                Code::State(code) => code.exit_code(),
+                Code::Configuration(code) => code.exit_code(),
+            },
+            Self::Configuration { .. } | Self::Unsupported { .. } | Self::NotUp { .. } | Self::NoSuchResource => {
+                EXIT_FAILURE
+            }
+            Self::Engine(error) if is_address_in_use(error) => ConfigurationRefusal::LocalAddressInUse.exit_code(),
+            Self::Unknown { .. } | Self::Metadata(_) | Self::Cluster { is_usage: true, .. } => EXIT_USAGE,
+            Self::TimedOut { verb, .. } if verb.waits() => EXIT_WAITED,
+            Self::NoConfiguration { .. }
+            | Self::Engine(_)
+            | Self::System { .. }
+            | Self::TimedOut { .. }
+            | Self::ThreadExited { .. }
+            | Self::ShuttingDown
+            | Self::Cluster { .. }
+            | Self::Interrupted => EXIT_EXECUTION,
+            Self::Several(errors) => {
+                errors.iter().map(|(_, problem)| problem.exit_code()).max().unwrap_or(EXIT_EXECUTION)
+            }
+        }
+    }
+
+    /// Converts the error into the final response of a reply.
+    pub(in crate::daemon) fn response(&self) -> Response {
+        if let Self::Several(errors) = self
+            && let [(name, problem)] = &errors[..]
+        {
+            return problem.response().about(name);
+        }
+        let exit = self.exit_code();
+        match self {
+            Self::Refused(Refusal { code: Code::State(code), sentence: message, next }) => {
+                Response::refused_because(*code, message, next.clone())
+            }
+            Self::Refused(Refusal { code: Code::Configuration(code), sentence: message, next }) => {
+                Response::misconfigured(*code, message, next.clone())
+            }
+            Self::NotUp { name } => Response::misconfigured(
+                ConfigurationRefusal::ResourceUnknown,
+                format!("{name} is not up on this node"),
+                Some(format!("up {name}")),
+            ),
+            Self::ThreadExited { name } => {
+                Response::Failed { code: None, exit, sentence: self.to_string(), next: Some(format!("up {name}")) }
+            }
+            Self::Engine(error) if is_address_in_use(error) => {
+                Response::misconfigured(ConfigurationRefusal::LocalAddressInUse, self.to_string(), None)
+            }
+            Self::Cluster { message, next, .. } => {
+                Response::Failed { code: None, exit, sentence: message.clone(), next: next.clone() }
+            }
+            problem => Response::Failed { code: None, exit, sentence: problem.to_string(), next: None },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::StateRefusal;
+
+    #[test]
+    fn the_highest_exit_code_of_several_resources_counts() {
+        let refused = || RequestError::Refused(StateRefusal::NoUpToDateDisk.into());
+        let not_up = || RequestError::NotUp { name: "logs".into() };
+        let several = RequestError::Several(vec![("logs".into(), not_up()), ("data".into(), refused())]);
+        assert_eq!(several.exit_code(), 17);
+        let Response::Failed { sentence: message, exit: 17, .. } = several.response() else {
+            panic!("expected a failure response")
+        };
+        assert_eq!(
+            message,
+            "2 resources failed\nlogs: Failure: (158) logs is not up on this node\nnext: shimai up logs\n\
+             data: State change failed: (-2) Need access to UpToDate data"
+        );
+        let alone = RequestError::Several(vec![("data".into(), refused())]).response();
+        let Response::Refused { code: -2, exit: 17, sentence: message, .. } = alone else { panic!("{alone:?}") };
+        assert_eq!(message, "data: Need access to UpToDate data", "the error names the resource that failed");
+    }
+}

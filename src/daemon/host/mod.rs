@@ -1,0 +1,13 @@
+//! What every other part of the daemon uses: its options, certificates, errors and logging, and calls to other members.
+
+pub(super) mod arguments;
+pub(super) mod certificate_expiry;
+pub(super) mod certificates;
+pub(super) mod config_files;
+pub(super) mod crash_point;
+pub(super) mod error;
+pub(super) mod journald;
+pub(super) mod log_fields;
+pub(super) mod log_filter;
+pub(super) mod member_calls;
+pub(super) mod reply_sink;

@@ -1,0 +1,151 @@
+//! Connects the cluster manager to the replicated resources: turns its orders into commands, and forwards the
+//! resources' events to it.
+//!
+//! Orders for one resource start in arrival order. Notifications are delivered immediately. Orders that wait for disks
+//! or peers run in their own tasks, so they never delay a grant or lease renewal.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::oneshot;
+
+use crate::cluster::controller::volumes::ReplicaEvent;
+use crate::control::{Request, Verb};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::indices::{Indices, VolumeAction};
+use crate::daemon::node::Node;
+use crate::daemon::resources::operate;
+use crate::daemon::settings::ManagerLink;
+use crate::engine::ManagerEvent;
+use crate::io::task::spawn;
+use crate::manager::VolumeRequest;
+
+/// Runs the manager's orders and forwards resource events to it, until the manager stops.
+pub(in crate::daemon) async fn run(
+    node: Arc<Node>,
+    mut requests: UnboundedReceiver<VolumeRequest>,
+    events: UnboundedSender<ReplicaEvent>,
+) {
+    let (sender, mut receiver) = unbounded_channel();
+    loop {
+        tokio::select! {
+            Some(event) = receiver.recv() => {
+                if events.send(to_replica_event(&node, event)).is_err() {
+                    return;
+                }
+            }
+            request = requests.recv() => match request {
+                Some(request) => start_request(&node, request, &sender),
+                None => return,
+            },
+        }
+    }
+}
+
+/// Whether grants control promotion of a resource. Returns `None` if the cluster manager neither runs it nor is about
+/// to.
+pub(in crate::daemon) async fn has_grants(node: &Node, resource: &str) -> Option<bool> {
+    let manager = node.manager.read().await.clone();
+    node.has_grants(resource).or_else(|| manager?.has_grants(resource))
+}
+
+/// Refuses a manual `up`, `down`, `primary` or `secondary` that would bypass the cluster manager.
+pub(in crate::daemon) async fn refuse_manual_command(
+    node: &Node,
+    request: &Request,
+    name: &str,
+) -> Result<(), RequestError> {
+    let is_running = node.has_grants(name).is_some();
+    let (what, next) = match (request.verb, has_grants(node, name).await) {
+        (Verb::Up, Some(_)) if !is_running => ("brings it up", format!("why {name}")),
+        (Verb::Down, Some(_)) if is_running => ("brings it down", format!("node standby {}", node.name())),
+        (Verb::Primary, Some(true)) if request.options.force && is_running && request.resource.is_some() => {
+            return Ok(());
+        }
+        (Verb::Primary | Verb::Secondary, Some(true)) => {
+            ("chooses its Primary", format!("resource move {name} NODE --promoted"))
+        }
+        (Verb::Invalidate, Some(true)) => {
+            return Ok(crate::daemon::service::storage_commands::check_invalidate(node, name)?);
+        }
+        _ => return Ok(()),
+    };
+    let message = format!("{name} is managed by the cluster, which {what}");
+    Err(RequestError::Cluster { message, is_usage: false, next: Some(next) })
+}
+
+fn start_request(
+    node: &Arc<Node>,
+    VolumeRequest { resource, order, done }: VolumeRequest,
+    events: &UnboundedSender<ManagerEvent>,
+) {
+    match (indices(node, &resource).action_for(order), node.require(&resource)) {
+        (VolumeAction::Up { has_grants }, _) => {
+            spawn_and_reply(done, start(Arc::clone(node), resource, ManagerLink { words: events.clone(), has_grants }));
+        }
+        (VolumeAction::Down, _) => spawn_and_reply(done, stop(Arc::clone(node), resource)),
+        (VolumeAction::Tell(event), Ok(running)) => send_result(done, running.send_event(event)),
+        (VolumeAction::Command(command), Ok(running)) => spawn_and_reply(done, running.begin_command(command)),
+        (action, Err(_)) if action.holds_when_down() && node.find(&resource).is_none() => send_result(done, Ok(())),
+        (_, Err(error)) => send_result(done, Err(error)),
+    }
+}
+
+fn send_result(done: oneshot::Sender<Result<(), String>>, result: Result<(), RequestError>) {
+    let _ = done.send(result.map_err(|error| error.to_string()));
+}
+
+fn spawn_and_reply(
+    done: oneshot::Sender<Result<(), String>>,
+    work: impl Future<Output = Result<(), RequestError>> + Send + 'static,
+) {
+    spawn(async move { send_result(done, work.await) });
+}
+
+async fn start(node: Arc<Node>, name: String, manager_link: ManagerLink) -> Result<(), RequestError> {
+    let out = ReplySink::discarding();
+    let _guard = node.resource_locks.acquire(&name, Verb::Up, &out).await;
+    crate::daemon::storage::volumes::before_start(&node, &name).await?;
+    let config = node.config_for(&name)?;
+    if node.has_grants(&name) != Some(manager_link.has_grants) {
+        // Restart a resource that was brought up manually, because it would reply to clients without checking a grant.
+        operate::bring_down(&node, &name, &out).await?;
+    }
+    node.manage(&name, manager_link);
+    operate::bring_up_managed(&node, &config, &name, &out).await
+}
+
+async fn stop(node: Arc<Node>, name: String) -> Result<(), RequestError> {
+    let out = ReplySink::discarding();
+    let _guard = node.resource_locks.acquire(&name, Verb::Down, &out).await;
+    // A resource that is not up is stopped, whether or not the files define it.
+    if node.find(&name).is_some() {
+        operate::bring_down(&node, &name, &out).await?;
+    }
+    node.unmanage_one(&name);
+    Ok(())
+}
+
+/// Returns the node names and volume numbers of a resource. They are empty if it is down.
+fn indices(node: &Node, resource: &str) -> Indices {
+    let Some(resource) = node.find(resource).map(|running| running.resource()) else { return Indices::default() };
+    Indices {
+        node: resource.me.name,
+        peers: resource.peers.into_iter().map(|peer| peer.name).collect(),
+        volumes: resource.volumes.iter().map(|volume| volume.number.0).collect(),
+    }
+}
+
+/// Converts the engine's event into the controller's. The two enums differ only in the payload of `Facts`. Both shapes
+/// are released, so they cannot be one type, and this is the only conversion.
+fn to_replica_event(node: &Node, event: ManagerEvent) -> ReplicaEvent {
+    match event {
+        ManagerEvent::Lost { resource, node } => ReplicaEvent::Lost { resource, node },
+        ManagerEvent::Back { resource, node } => ReplicaEvent::Back { resource, node },
+        ManagerEvent::Overtaken { resource, floor } => ReplicaEvent::Overtaken { resource, floor },
+        ManagerEvent::Facts { resource, facts } => {
+            ReplicaEvent::Facts { facts: indices(node, &resource).facts(&facts), resource }
+        }
+    }
+}

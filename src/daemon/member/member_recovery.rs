@@ -1,0 +1,278 @@
+//! Keeps this node a member when its cluster store fails, is damaged, or no longer counts.
+//!
+//! ```text
+//!            ┌─────────── the store opens ◀────────────┐
+//!            ▼                                         │
+//!         Running ── a write fails; services stop ──▶ Unusable ── it turns out to be damaged ──▶ Damaged
+//!            │                                         ▲                                            │
+//!            └── superseded; services stop ──▶ rejoin ─┴──────────────── rejoin ◀───────────────────┘
+//! ```
+//!
+//! A rejoin gives the member a new number and an empty log, so no vote or entry that it has forgotten is counted.
+//!
+//! Not here: starting and stopping the manager (`member`).
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use super::member_backup::IdentityBackup;
+use super::{MemberFile, directory};
+use crate::cluster::grants::SELF_STOP_TIMEOUT;
+use crate::cluster::report::timeline::format_event;
+use crate::daemon::member;
+use crate::daemon::node::{Node, ShutdownPhase};
+use crate::io::task::spawn_blocking;
+use crate::io::{date::date, files};
+use crate::manager::{Manager, joining};
+
+/// The pause before the store, or a rejoin, is tried again.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// The time that the controller gets to kill the services that have not stopped within [`SELF_STOP_TIMEOUT`].
+const KILL_MARGIN: Duration = Duration::from_secs(10);
+
+/// How often the credentials are compared with their copy while the manager runs.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The pause doubles up to this while the store fails again within [`STABLE_AFTER`] of each start.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+
+/// Free space that a rejoin or a restart after a failed write needs: enough for a new store and its first entries.
+const PROBE_BYTES: usize = 128 << 10;
+
+/// The result of an attempt to start the manager.
+#[derive(Debug)]
+pub(in crate::daemon) enum StartOutcome {
+    Running(Weak<Manager>),
+    /// The store cannot be read or written for this reason. Its contents may be intact.
+    Unusable(String),
+    /// The store has lost data, or is a copy.
+    Damaged(String),
+}
+
+/// The state of the task that supervises the manager.
+#[derive(Debug, Default)]
+pub(in crate::daemon) struct StoreRecovery {
+    /// Held while the member's files are restored.
+    supervisor: Mutex<Supervisor>,
+    store_error: Mutex<Option<String>>,
+}
+
+#[derive(Debug, Default)]
+struct Supervisor {
+    /// Counts how often the manager was started or stopped on request. A task with an older number ends.
+    supervisor_id: u64,
+    backup: Option<IdentityBackup>,
+}
+
+impl StoreRecovery {
+    /// Why the manager does not run, if it is waiting for its store.
+    pub(in crate::daemon) fn store_error(&self) -> Option<String> {
+        lock_ignoring_poison(&self.store_error).clone()
+    }
+
+    /// Ends the current supervisor, and returns the number of the next one.
+    pub(in crate::daemon) fn next_supervisor_id(&self) -> u64 {
+        let mut supervisor = lock_ignoring_poison(&self.supervisor);
+        *supervisor = Supervisor { supervisor_id: supervisor.supervisor_id + 1, backup: None };
+        *lock_ignoring_poison(&self.store_error) = None;
+        supervisor.supervisor_id
+    }
+
+    /// Logs the trouble if it is new.
+    fn report(&self, store_error: String) {
+        if lock_ignoring_poison(&self.store_error).replace(store_error.clone()).as_ref() != Some(&store_error) {
+            tracing::error!("{store_error}");
+        }
+    }
+}
+
+/// Restores damaged credentials from their copy, and updates the copy. A first copy is made only of files that the manager has
+/// accepted.
+pub(in crate::daemon) fn repair_files(node: &Node, supervisor_id: u64, are_accepted: bool) -> io::Result<()> {
+    let mut supervisor = lock_ignoring_poison(&node.recovery.supervisor);
+    if supervisor.supervisor_id != supervisor_id {
+        return Ok(());
+    }
+    let dir = directory(node);
+    let stored = IdentityBackup::load(&dir);
+    match supervisor.backup.as_ref().or(stored.as_ref()) {
+        Some(backup) => backup.restore(&dir)?,
+        None if are_accepted => {}
+        None => return Ok(()),
+    }
+    let current = supervisor.backup.insert(IdentityBackup::take(&dir)?);
+    if stored.as_ref() == Some(current) { Ok(()) } else { current.save(&dir) }
+}
+
+/// Restarts the manager as often as necessary. Ends when the manager is stopped on request.
+pub(in crate::daemon) async fn supervise(node: Arc<Node>, supervisor_id: u64, mut outcome: StartOutcome) {
+    let is_wanted = || {
+        lock_ignoring_poison(&node.recovery.supervisor).supervisor_id == supervisor_id
+            && *node.shutdown_phase.borrow() == ShutdownPhase::NotRequested
+    };
+    let mut pause = RETRY_DELAY / 2;
+    while is_wanted() {
+        match outcome {
+            StartOutcome::Running(manager) => {
+                *lock_ignoring_poison(&node.recovery.store_error) = None;
+                let started = tokio::time::Instant::now();
+                let Some(manager) = watch(&node, supervisor_id, &manager).await else { return };
+                let is_superseded = stop_services_and_manager(&node, manager).await;
+                while is_superseded && is_wanted() && !rejoin(&node, "the cluster has gone on without it").await {}
+                if !is_superseded {
+                    // A disk with too little room for the next entry passes the probe, and the store fails again at once.
+                    pause =
+                        if started.elapsed() < STABLE_AFTER { (2 * pause).min(RETRY_DELAY_MAX) } else { RETRY_DELAY };
+                    while is_wanted() && !is_writable_after(&node, supervisor_id, pause).await {
+                        pause = RETRY_DELAY;
+                    }
+                }
+            }
+            StartOutcome::Unusable(why) => {
+                node.recovery.report(unusable_message(&why));
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            StartOutcome::Damaged(why) => _ = rejoin(&node, &why).await,
+        }
+        // A failure here shows again when the manager starts.
+        let shared = Arc::clone(&node);
+        let _ = spawn_blocking(move || repair_files(&shared, supervisor_id, false)).await;
+        if !is_wanted() {
+            return;
+        }
+        outcome = member::start(&node).await.unwrap_or_else(|error| StartOutcome::Unusable(error.to_string()));
+    }
+}
+
+/// Waits, and then checks the directory. The log's reserve can be enough for a start but not for the entry that failed, so opening
+/// the store proves nothing.
+async fn is_writable_after(node: &Arc<Node>, supervisor_id: u64, pause: Duration) -> bool {
+    tokio::time::sleep(pause).await;
+    let node = Arc::clone(node);
+    let check = move || repair_files(&node, supervisor_id, false).and_then(|()| probe(&directory(&node)));
+    matches!(spawn_blocking(check).await, Ok(Ok(())))
+}
+
+/// Writes and removes a file.
+fn probe(dir: &Path) -> io::Result<()> {
+    let path = dir.join("probe");
+    files::replace_privately(&path, &vec![0; PROBE_BYTES]).and_then(|()| std::fs::remove_file(&path))
+}
+
+fn unusable_message(why: &str) -> String {
+    format!("this node has no vote and runs no services until its state directory works again: {why}")
+}
+
+/// Stops all services and the manager. Returns whether the store must be replaced.
+async fn stop_services_and_manager(node: &Arc<Node>, manager: Arc<Manager>) -> bool {
+    let is_superseded = *manager.consensus().is_superseded().borrow();
+    match manager.consensus().failure().filter(|_| !is_superseded) {
+        Some(why) => node.recovery.report(unusable_message(&why)),
+        None => tracing::warn!("the cluster continued without this node's log, so this node rejoins with an empty one"),
+    }
+    // The other members assume that a service which does not stop is killed, so the controller must run that long.
+    let deadline = tokio::time::Instant::now() + SELF_STOP_TIMEOUT + KILL_MARGIN;
+    let mut is_empty = manager.retire().await;
+    while !is_empty && !is_superseded && tokio::time::Instant::now() < deadline {
+        is_empty = manager.retire().await;
+    }
+    if is_empty {
+        manager.stand_down().await;
+    }
+    drop(manager);
+    if let Err(error) = member::stop(node).await {
+        tracing::error!("cannot bring down the cluster's volumes on this node: {error}");
+    }
+    is_superseded
+}
+
+/// Asks the other members for a new store, and pauses if that fails. Returns whether it worked.
+async fn rejoin(node: &Node, reason: &str) -> bool {
+    let attempt = async {
+        let (dir, others) = (directory(node), MemberFile::read(node).map_err(|problem| problem.to_string())?.others);
+        if others.is_empty() {
+            return Err(
+                "no other member is known; run `shimai cluster destroy --force`, and create or join a cluster".into()
+            );
+        }
+        // Each rejoin changes the voters, so none is requested before the new store can be written.
+        probe(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+        joining::rejoin(&dir, &others, None).await.map_err(|error| error.to_string())
+    };
+    let Err(error) = attempt.await else {
+        tracing::warn!("this node has rejoined its cluster with an empty store: {reason}");
+        return true;
+    };
+    node.recovery
+        .report(format!("this node has no vote and runs no services until it has rejoined: {reason}; {error}"));
+    tokio::time::sleep(RETRY_DELAY).await;
+    false
+}
+
+/// Watches a running manager: logs its timeline, and keeps the member's files current. Returns the manager when its store has
+/// failed or no longer counts, and `None` when the manager was stopped.
+async fn watch(node: &Arc<Node>, supervisor_id: u64, manager: &Weak<Manager>) -> Option<Arc<Manager>> {
+    let receivers = |it: Arc<Manager>| {
+        let consensus = it.consensus();
+        (consensus.is_superseded(), consensus.store_failure(), consensus.state())
+    };
+    let (mut superseded, mut failure, mut state) = manager.upgrade().map(receivers)?;
+    let mut last_logged = state.borrow().timeline.last();
+    let (mut recorded, mut next_check, mut has_warned) = (Vec::new(), tokio::time::Instant::now(), false);
+    loop {
+        let latest = Arc::clone(&state.borrow_and_update());
+        for it in latest.timeline.after(std::mem::replace(&mut last_logged, latest.timeline.last())) {
+            match it.storage() {
+                Some((kind, _)) => tracing::info!(event = ?kind, at = date(it.at.0), "{}", format_event(it)),
+                None => tracing::info!(event = ?it.kind, at = date(it.at.0), "{}", format_event(it)),
+            }
+        }
+        let others = latest.members.iter().filter(|(name, _)| *name != node.name());
+        let others: Vec<SocketAddr> = others.flat_map(|(_, member)| member.addresses.clone()).collect();
+        drop(latest);
+        if others != recorded || tokio::time::Instant::now() >= next_check {
+            next_check = tokio::time::Instant::now() + CHECK_INTERVAL;
+            recorded.clone_from(&others);
+            let node = Arc::clone(node);
+            let updated = spawn_blocking(move || update_files(&node, supervisor_id, others)).await.ok()?;
+            if let Some(why) = updated.as_ref().err().filter(|_| !has_warned) {
+                tracing::warn!("cannot update this member's files, and will keep trying: {why}");
+            }
+            has_warned = updated.is_err();
+        }
+        tokio::select! {
+            is_done = superseded.wait_for(|is_superseded| *is_superseded) => return is_done.ok().and(manager.upgrade()),
+            has_failed = failure.wait_for(Option::is_some) => return has_failed.ok().and(manager.upgrade()),
+            changed = state.changed() => changed.ok()?,
+            () = tokio::time::sleep_until(next_check) => {}
+        }
+    }
+}
+
+/// Repairs the member's files, and records the addresses of the other members.
+fn update_files(node: &Node, supervisor_id: u64, others: Vec<SocketAddr>) -> Result<(), String> {
+    let repair =
+        || repair_files(node, supervisor_id, true).map_err(|error| format!("{}: {error}", directory(node).display()));
+    repair()?;
+    let supervisor = lock_ignoring_poison(&node.recovery.supervisor);
+    // A new store knows no members before it has received the log.
+    if supervisor.supervisor_id != supervisor_id || others.is_empty() {
+        return Ok(());
+    }
+    let member_file = MemberFile::read(node).map_err(|problem| problem.to_string())?;
+    if member_file.others == others {
+        return Ok(());
+    }
+    MemberFile { others, ..member_file }.write(node).map_err(|problem| problem.to_string())?;
+    drop(supervisor);
+    repair()
+}
+
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

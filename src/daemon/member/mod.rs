@@ -1,0 +1,270 @@
+//! Starts and stops this node's cluster manager.
+//!
+//! Not here: the commands (`cluster`), restarting the manager after its store has failed (`member_recovery`).
+
+mod calls;
+pub(super) mod manager_bridge;
+pub(super) mod member_address;
+pub(super) mod member_backup;
+pub(super) mod member_recovery;
+pub(super) mod promote_alone;
+pub(super) mod replacement;
+pub(super) mod volume_definitions;
+
+use std::fs::DirBuilder;
+use std::net::SocketAddr;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc::unbounded_channel;
+
+use self::member_recovery::StartOutcome;
+use super::node::{Node, ShutdownPhase};
+use crate::cluster::commands::Hazard;
+use crate::cluster::grants::LeaseTiming;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::resources::operate;
+use crate::io::task::spawn;
+use crate::io::{device_stack, files};
+use crate::manager::agents::AgentHost;
+use crate::manager::consensus::{self, StartError};
+use crate::manager::joining::StoreError;
+use crate::manager::{Manager, Settings};
+
+/// The settings that a member needs even without its Raft log, stored in `listen.json`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct MemberFile {
+    /// The addresses on which the member listens.
+    pub(super) listen: Vec<SocketAddr>,
+    /// Whether the cluster uses the short (tight) timeouts. This is the same on all members.
+    pub(super) is_tight: bool,
+    /// The addresses of the other members, which this member contacts if its log is lost.
+    pub(super) others: Vec<SocketAddr>,
+    /// The resources that an operator has promoted outside the cluster. The manager does not run while there are any.
+    pub(super) alone: Vec<String>,
+}
+
+impl MemberFile {
+    pub(super) const FILE: &str = "listen.json";
+
+    pub(super) fn read(node: &Node) -> Result<Self, RequestError> {
+        let path = directory(node).join(Self::FILE);
+        let text = std::fs::read(&path).map_err(|error| cluster_error(format!("{}: {error}", path.display())))?;
+        serde_json::from_slice(&text).map_err(|error| cluster_error(format!("{}: {error}", path.display())))
+    }
+
+    pub(super) fn write(&self, node: &Node) -> Result<(), RequestError> {
+        let text = serde_json::to_vec(self).expect("addresses serialize as strings");
+        let path = directory(node).join(Self::FILE);
+        let is_made = DirBuilder::new().recursive(true).mode(0o700).create(directory(node));
+        is_made
+            .and_then(|()| files::replace(&path, &text))
+            .map_err(|source| RequestError::System { action: format!("write {}", path.display()), source })
+    }
+}
+
+/// Returns the directory that holds the member's identity and Raft log.
+pub(super) fn directory(node: &Node) -> PathBuf {
+    node.state_dir().join("cluster")
+}
+
+/// Whether this node belongs to a cluster. One whose log is missing still does, and rejoins.
+pub(super) fn is_member(node: &Node) -> bool {
+    let exists = |name: &str| match std::fs::metadata(directory(node).join(name)) {
+        Ok(_) => true,
+        Err(error) => error.raw_os_error() == Some(nix::errno::Errno::EIO as i32),
+    };
+    // Both files of the store are written after a join has succeeded, and so are the other members' addresses.
+    exists("log") || exists("log-end") || MemberFile::read(node).is_ok_and(|member_file| !member_file.others.is_empty())
+}
+
+/// Writes the notes before `cluster init` or `join` creates the store, so that an interrupted member finds them.
+pub(super) fn prepare(node: &Node, listen: &[SocketAddr], is_tight: bool) -> Result<(), RequestError> {
+    refuse_replicated_store(node)?;
+    let dir = directory(node);
+    if dir.join("log").exists() {
+        return Ok(());
+    }
+    if is_member(node) && ["member.key", "member.pem", "authority.pem"].iter().all(|name| dir.join(name).exists()) {
+        let message =
+            "this node belongs to a cluster, and is waiting to get its log back from the other members".into();
+        return Err(RequestError::Cluster { message, is_usage: false, next: Some("status".into()) });
+    }
+    node.recovery.next_supervisor_id();
+    for name in [member_backup::FILE, "log-end"] {
+        // If the directory is not writable, writing the notes reports it.
+        let _ = std::fs::remove_file(dir.join(name));
+    }
+    MemberFile { listen: listen.to_vec(), is_tight, ..MemberFile::default() }.write(node)
+}
+
+/// Starts the manager, if this node belongs to a cluster. If its store cannot be used, it is started when that changes.
+pub(super) async fn start_supervised(node: &Arc<Node>) -> Result<(), RequestError> {
+    if !is_member(node) {
+        return Ok(());
+    }
+    let supervisor_id = node.recovery.next_supervisor_id();
+    // A failure here shows again when the manager starts.
+    let _ = member_recovery::repair_files(node, supervisor_id, false);
+    let stage = start(node).await?;
+    let result = if let StartOutcome::Unusable(why) = &stage { Err(cluster_error(why.clone())) } else { Ok(()) };
+    spawn(member_recovery::supervise(Arc::clone(node), supervisor_id, stage));
+    result
+}
+
+/// Tries once to start the manager. An error is a refusal that has nothing to do with the state of the store.
+pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError> {
+    // Hold the write lock, so that concurrent requests wait instead of finding no manager.
+    let mut manager_slot = node.manager.write().await;
+    let dir = directory(node);
+    refuse_replicated_store(node)?;
+    let MemberFile { listen, is_tight, alone, .. } = match MemberFile::read(node) {
+        Ok(member_file) => member_file,
+        Err(problem) => return Ok(StartOutcome::Unusable(problem.to_string())),
+    };
+    if !alone.is_empty() || *node.shutdown_phase.borrow() != ShutdownPhase::NotRequested {
+        return Err(cluster_error(
+            "a volume is served outside the cluster on this node, or the daemon is shutting down".into(),
+        ));
+    }
+    crate::daemon::host::crash_point::init(node.run_dir());
+    let (volume_requests, orders) = unbounded_channel();
+    let (event_sender, replica_events) = unbounded_channel();
+    let (rollouts, rollout_calls) = unbounded_channel();
+    // The path must be absolute, because agents have a different working directory.
+    let run_dir = std::path::absolute(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned());
+    let host = AgentHost {
+        run: run_dir.join("agents"),
+        tools: run_dir.join("tools"),
+        daemon: run_dir,
+        watchdog: node.arguments().watchdog.clone(),
+        self_fence: node.arguments().self_fence.clone(),
+        ocf_root: std::env::var_os("OCF_ROOT").map_or_else(|| AgentHost::default().ocf_root, PathBuf::from),
+        ..AgentHost::default()
+    };
+    if let ended @ 1.. = host.end_leftovers() {
+        tracing::warn!("killed {ended} agents that a previous daemon left running");
+    }
+    crate::daemon::storage::snapshots::thaw_leftovers(node.run_dir());
+    let installed = std::env::current_exe().and_then(|program| host.provide_tools(&program));
+    if let Err(error) = installed {
+        tracing::warn!("cannot create the Pacemaker tools for agents in {}: {error}", host.tools.display());
+    }
+    let (raft_timing, timing) = match is_tight {
+        true => (consensus::RaftTiming::TIGHT, LeaseTiming::TIGHT),
+        false => (consensus::RaftTiming::default(), LeaseTiming::ORDINARY),
+    };
+    let settings = Settings { folder: dir, listen, patience: raft_timing, timing, host };
+    let manager = match Manager::start_resuming(
+        settings,
+        node.resumptions.take_for_manager(),
+        volume_requests,
+        replica_events,
+        rollouts,
+    )
+    .await
+    {
+        Ok(manager) => Arc::new(manager),
+        Err(StartError::Store(StoreError::Missing { path })) => {
+            return Ok(StartOutcome::Damaged(format!("{path} is missing")));
+        }
+        Err(StartError::Store(error @ (StoreError::Damaged { .. } | StoreError::Copied { .. }))) => {
+            return Ok(StartOutcome::Damaged(error.to_string()));
+        }
+        Err(error @ (StartError::Store(_) | StartError::Identity(_) | StartError::Log(_))) => {
+            return Ok(StartOutcome::Unusable(error.to_string()));
+        }
+        Err(error) => return Err(cluster_error(error.to_string())),
+    };
+    node.copy_manager.set(&manager);
+    // Lease renewals reach the volumes through this task, so it must not wait for a worker that computes a status report.
+    let (runtime, orders) =
+        (tokio::runtime::Handle::current(), manager_bridge::run(Arc::clone(node), orders, event_sender));
+    let thread = std::thread::Builder::new().name("volume-orders".to_owned()).spawn(move || runtime.block_on(orders));
+    if let Err(source) = thread {
+        manager.stop().await;
+        return Err(RequestError::System { action: "start a thread for the cluster manager".into(), source });
+    }
+    spawn(calls::serve(Arc::downgrade(node), rollout_calls));
+    spawn(crate::daemon::storage::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::daemon::storage::volumes::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::daemon::storage::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::daemon::storage::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::daemon::service::storage_commands::advance_operations(Arc::downgrade(&manager)));
+    spawn(crate::daemon::resources::nbd_ports::share(Arc::downgrade(node), Arc::downgrade(&manager)));
+    Ok(StartOutcome::Running(Arc::downgrade(manager_slot.insert(manager))))
+}
+
+/// Stops the manager for good, and brings down its volumes.
+pub(super) async fn stop_permanently(node: &Arc<Node>) -> Result<(), RequestError> {
+    node.recovery.next_supervisor_id();
+    stop(node).await
+}
+
+/// Stops the manager, and brings down its volumes, which would otherwise wait for it.
+pub(super) async fn stop(node: &Arc<Node>) -> Result<(), RequestError> {
+    let manager = node.manager.write().await.take();
+    if let Some(manager) = manager {
+        manager.stop().await;
+    }
+    let mut result = Ok(());
+    for (name, manager_link) in node.unmanage_all() {
+        if let Err(error) = operate::bring_down(node, &name, &ReplySink::discarding()).await {
+            // It is still up, so the next attempt must find it.
+            node.manage(&name, manager_link);
+            result = result.and(Err(error));
+        }
+    }
+    result
+}
+
+/// Moves this node's services to other nodes before the daemon exits.
+pub(super) async fn hand_over(node: &Node) {
+    let manager = node.manager.read().await.clone();
+    if let Some(manager) = manager {
+        manager.hand_over().await;
+    }
+}
+
+/// Fails if the state directory is on a replicated volume. A Raft log there would depend on the grant that it must
+/// decide, and a resync could roll it back.
+fn refuse_replicated_store(node: &Node) -> Result<(), RequestError> {
+    let run_dir = std::fs::canonicalize(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned());
+    let is_volume = |layer: &device_stack::Layer| {
+        ["nbd", "drbd"].iter().any(|kind| layer.name.starts_with(kind))
+            || layer.file.as_ref().is_some_and(|file| file.starts_with(&run_dir))
+    };
+    let Some(layer) = device_stack::below(node.state_dir()).into_iter().find(is_volume) else { return Ok(()) };
+    Err(cluster_error(format!(
+        "{} is on {}, which is a replicated volume; the cluster log needs a local disk (--state-dir)",
+        node.state_dir().display(),
+        layer.name
+    )))
+}
+
+/// Returns a warning if running resources share a disk with the Raft log.
+pub(super) fn store_hazards(node: &Node) -> Vec<Hazard> {
+    let store = device_stack::below(node.state_dir());
+    let hazard = |name: String| {
+        let disks = node.find(&name)?.resource().volumes.into_iter().filter_map(|volume| volume.disk);
+        let shared =
+            disks.flat_map(|disk| device_stack::below(Path::new(&disk))).find(|layer| store.contains(layer))?;
+        let message = format!(
+            "the cluster log in {} shares {} with volume data, such as {name}, so heavy I/O can delay lease renewals; \
+             keep volumes on another disk",
+            node.state_dir().display(),
+            shared.name
+        );
+        let cure = "pool create --help    (then, for each copy: shimai volume replace-disk VOLUME NODE --pool POOL)";
+        Some(Hazard { id: "LOG-BESIDE-DATA", sentence: message, cure: cure.into(), property: None })
+    };
+    Vec::from_iter(node.names().into_iter().find_map(hazard))
+}
+
+pub(super) fn cluster_error(message: String) -> RequestError {
+    RequestError::Cluster { message, is_usage: false, next: None }
+}

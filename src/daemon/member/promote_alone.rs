@@ -1,0 +1,147 @@
+//! `cluster promote --alone`: lets an operator serve a volume on this node when no majority can grant it. This is the
+//! only way to bypass the cluster log.
+//!
+//! The local manager stops, and stays stopped across restarts until the operator runs `cluster resume`. The volume
+//! follows DRBD's own rules, with a generation that the cluster has not recorded. If another node has also served it,
+//! the two detect a split brain, which an operator must resolve.
+
+use std::sync::Arc;
+
+use super::{MemberFile, cluster_error};
+use crate::cluster::state::ClusterState;
+use crate::config::Resource;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::member;
+use crate::daemon::node::Node;
+use crate::daemon::resources::operate;
+use crate::daemon::storage::volumes;
+use crate::manager::Manager;
+use crate::model::state::DiskState;
+use crate::replica::event::Command;
+
+/// Returns the warning that heads every status while a resource is promoted outside the cluster.
+pub(in crate::daemon) fn warning(node: &Node) -> Option<String> {
+    let alone = MemberFile::read(node).ok().map(|member_file| member_file.alone).filter(|alone| !alone.is_empty())?;
+    let warning = format!(
+        "WARNING: {} was promoted on this node outside the cluster: another node could serve it too, and no \
+         service is managed. Run `shimai cluster resume` to rejoin",
+        alone.join(", ")
+    );
+    let outdated = alone.iter().filter_map(|name| {
+        let command = volumes::stopped_for(node, name)?;
+        Some(format!(
+            "WARNING: {name} has the data from before a `shimai {command}` whose outcome this node does not know; if the cluster has completed it, copy out what you write before you run `shimai cluster resume`"
+        ))
+    });
+    Some([warning].into_iter().chain(outdated).collect::<Vec<_>>().join("\n"))
+}
+
+/// Refuses a catalog volume whose definition names a disk that the log has since made a snapshot, or discarded.
+fn check_disk_is_current(state: &ClusterState, node: &str, resource: &Resource) -> Result<(), RequestError> {
+    let (catalog, name) = (state.catalog(), &resource.name);
+    let Some(path) = resource.volumes.first().and_then(|volume| volume.disk.as_ref()) else { return Ok(()) };
+    let snapshots = catalog.volumes.get(name).into_iter().flat_map(|volume| volume.snapshots.values());
+    let saved = snapshots.filter_map(|it| it.parts.get(node).map(|part| &part.disk).or_else(|| it.missing.get(node)));
+    let discarded = catalog.tombstones.values().filter(|it| it.node == node).map(|it| &it.disk);
+    if saved.chain(discarded).any(|disk| disk.path == *path) {
+        let message = format!(
+            "cannot promote {name}: the cluster has rolled it back, or has replaced or removed its disk here, so {path} has old data; restore the quorum, or promote another node"
+        );
+        return Err(RequestError::Cluster { message, is_usage: false, next: Some("quorum status".into()) });
+    }
+    Ok(())
+}
+
+/// Stops the manager and force-promotes `resource` outside the cluster. `lost` lists the members that the operator
+/// confirms are off.
+pub(in crate::daemon) async fn promote(
+    node: &Arc<Node>,
+    resource: &str,
+    lost: &[String],
+) -> Result<String, RequestError> {
+    let (config, out) = (node.config_for(resource)?, ReplySink::discarding());
+    let resolved = node.resolve(&config, resource)?;
+    let manager = node.manager.read().await.clone();
+    let empty = match manager {
+        Some(manager) => {
+            check_allowed(&manager, resource, lost)?;
+            check_disk_is_current(&manager.consensus().latest(), node.name(), &resolved)?;
+            let is_empty = manager.retire().await;
+            check_allowed(&manager, resource, lost)?;
+            is_empty.then_some(manager)
+        }
+        None if warning(node).is_some() => None,
+        None => {
+            return Err(cluster_error(
+                "the manager is not running on this node, so use `shimai up` and `shimai primary` directly".into(),
+            ));
+        }
+    };
+    let mut member_file = MemberFile::read(node)?;
+    member_file.alone.retain(|known| known != resource);
+    member_file.alone.push(resource.to_owned());
+    member_file.write(node)?;
+    if let Some(manager) = empty {
+        manager.stand_down().await;
+    }
+    member::stop_permanently(node).await?;
+    tracing::warn!(
+        resource,
+        "promoted outside the cluster: the operator confirmed that these members are off: {}",
+        lost.join(", ")
+    );
+    operate::bring_up(node, &config, resource, None, &out).await?;
+    let running = node.require(resource)?;
+    if !running.is_multi_copy() {
+        running.command(Command::Disconnect { force: true }).await?;
+    }
+    let is_inconsistent = running.status().await?.volumes.iter().any(|volume| volume.disk == DiskState::Inconsistent);
+    // Scripts rely on the command's success with a pair, which therefore gets only a warning.
+    if is_inconsistent && running.is_multi_copy() {
+        let message = format!(
+            "{resource} was not promoted: its disk here is Inconsistent, so it is blank or a mixture of old and new blocks. The manager has stopped on this node; serve that data by force, or run `shimai cluster resume`"
+        );
+        let next = Some(format!("primary --force {resource}"));
+        return Err(RequestError::Cluster { message, is_usage: false, next });
+    }
+    running.command(Command::Primary { force: true }).await?;
+    let mixture = is_inconsistent.then(|| {
+        format!("WARNING: the disk of {resource} was Inconsistent, so it is blank or a mixture of old and new blocks; check the data before you use it")
+    });
+    Ok(warning(node).into_iter().chain(mixture).collect::<Vec<_>>().join("\n"))
+}
+
+fn check_allowed(manager: &Manager, resource: &str, lost: &[String]) -> Result<(), RequestError> {
+    let refuse =
+        |message: String, next: String| Err(RequestError::Cluster { message, is_usage: false, next: Some(next) });
+    let missing = manager.missing();
+    if *manager.consensus().has_quorum().borrow() || missing.is_empty() {
+        return refuse("the cluster has quorum and can grant it".into(), format!("why {resource}"));
+    }
+    if missing.iter().all(|name| lost.contains(name)) {
+        return Ok(());
+    }
+    let message = format!(
+        "{} may continue without this node: make sure that they are off, and name them all",
+        missing.join(" and ")
+    );
+    refuse(message, format!("cluster promote {resource} --alone {}", missing.join(" ")))
+}
+
+/// Brings down the resources that were promoted outside the cluster, and restarts the manager, which then controls all
+/// volumes again.
+pub(in crate::daemon) async fn resume(node: &Arc<Node>) -> Result<String, RequestError> {
+    if warning(node).is_none() {
+        return Err(cluster_error("no volume was promoted outside the cluster on this node".into()));
+    }
+    let mut member_file = MemberFile::read(node)?;
+    for resource in std::mem::take(&mut member_file.alone) {
+        operate::bring_down(node, &resource, &ReplySink::discarding()).await?;
+    }
+    member_file.write(node)?;
+    member::start_supervised(node).await?;
+    Ok("this node has rejoined the cluster, which does not know about the writes made alone; run `shimai primary \
+         --force` here to keep them"
+        .into())
+}

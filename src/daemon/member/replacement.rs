@@ -1,0 +1,281 @@
+//! Replaces this daemon by the installed program, without moving or unmounting anything.
+//!
+//! ```text
+//! check ─▶ announce to the cluster ─▶ start the successor, which waits ─▶ reply ─▶ pause ─▶ demote ─▶ down ─▶ exit
+//! ```
+//!
+//! Up to the reply, a failure leaves everything as it was. After it, a step that fails or takes too long is skipped, and the next
+//! daemon finds what a crash would leave.
+//!
+//! The successor is a new process and not an `exec`, because the kernel hands a ublk device on only after its server has exited. It
+//! descends from this process, so it inherits the arguments, the environment, the limits and the cgroup.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use sd_notify::NotifyState;
+use tokio::task::JoinSet;
+
+use crate::cluster::controller::REPLACEMENT_TIMEOUT;
+use crate::control::Response;
+use crate::control::replacement::{CHECK, HANDOVER_FILE, PROBE, START, WAIT};
+use crate::daemon::devices::resume::{self, HandedResource, Handover};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::member;
+use crate::daemon::node::{Node, ShutdownPhase};
+use crate::daemon::resources::operate;
+use crate::daemon::resources::running::RunningResource;
+use crate::engine::ResumeRequest;
+use crate::io::{clock, descriptor_limit};
+use crate::manager::agents::check_devices_outlive_daemon;
+use crate::model::state::{ConnectionState, Role};
+use crate::model::time::Instant;
+use crate::replica::event::Command as ReplicaCommand;
+
+/// The time for each of the steps that wait for a program, a resource or its disks.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Waits for the end of standard input, which is this process's exit, and then runs the arguments under the same process id.
+/// `systemctl reload` sends it SIGHUP meanwhile, and systemd would take a death by that signal for a clean stop.
+const SUCCESSOR: &str =
+    r#"trap '' HUP; read -r _; [ -z "$WATCHDOG_PID" ] || WATCHDOG_PID=$$; exec "$0" "$@" </dev/null"#;
+
+/// Runs the script `$0` with the other arguments in the background, and prints its process id.
+const DETACH: &str = r#"exec 3<&0; /bin/sh -c "$0" "$@" <&3 3<&- >&2 & echo $!"#;
+
+/// The state of this daemon's replacement.
+#[derive(Debug)]
+pub(in crate::daemon) struct Replacement {
+    /// The path under which this program was started. An upgrade puts another file there.
+    program: Option<PathBuf>,
+    /// Locked during a request. It has the deadline once the replacement is certain.
+    deadline: tokio::sync::Mutex<Option<Instant>>,
+}
+
+impl Replacement {
+    pub(in crate::daemon) fn new() -> Self {
+        // Unlike `current_exe`, the first argument keeps a symbolic link that an upgrade may redirect.
+        let named = std::env::args_os().next().map(PathBuf::from).filter(|path| path.components().count() > 1);
+        let program = named.map_or_else(std::env::current_exe, std::path::absolute).ok();
+        Self { program, deadline: tokio::sync::Mutex::default() }
+    }
+
+    /// The deadline, if this daemon is exiting in order to be replaced.
+    pub(in crate::daemon) async fn deadline(&self) -> Option<Instant> {
+        *self.deadline.lock().await
+    }
+}
+
+/// Handles the requests of `control::replacement`. `words` follow the first.
+pub(in crate::daemon) async fn perform(
+    node: &Arc<Node>,
+    words: &[String],
+    out: &ReplySink,
+) -> Result<(), RequestError> {
+    match words.first().map(String::as_str) {
+        Some(PROBE) => Ok(()),
+        Some(CHECK) => check(node).await.map(|_| ()),
+        Some(START) => operate::run_uncancellable(start(Arc::clone(node))).await,
+        Some(WAIT) => {
+            out.set_waiting_for("the new daemon to take over");
+            if node.replacement.deadline().await.is_some() {
+                // The client asks again when this daemon has exited.
+                std::future::pending::<()>().await;
+            }
+            if resume::wait(node, words.get(1).map(String::as_str)).await? {
+                out.send(Response::Text("the new daemon has taken over".to_owned())).await;
+            }
+            Ok(())
+        }
+        _ => Err(refusal("the request is from a later version", None)),
+    }
+}
+
+fn refusal(why: impl std::fmt::Display, next: Option<String>) -> RequestError {
+    RequestError::Cluster { message: format!("cannot replace the daemon: {why}"), is_usage: false, next }
+}
+
+/// Checks everything that would keep the next daemon from continuing. Returns the program to start.
+async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
+    if *node.shutdown_phase.borrow() != ShutdownPhase::NotRequested || node.resumptions.is_running() {
+        return Err(refusal(
+            "it is shutting down, or is still taking over from the previous one",
+            Some("wait-resume".into()),
+        ));
+    }
+    if std::process::id() == 1 {
+        return Err(refusal("it is the first process of a container, which would end with it", None));
+    }
+    if node.has_activated_sockets() {
+        return Err(refusal("its NBD sockets come from socket activation, and cannot be passed on", None));
+    }
+    let program =
+        node.replacement.program.as_deref().ok_or_else(|| refusal("the path of its program is unknown", None))?;
+    check_program(program).await.map_err(|why| {
+        refusal(
+            format!("{} does not run with the same options, or is too old to take over: {why}", program.display()),
+            None,
+        )
+    })?;
+    check_devices_outlive_daemon(node.run_dir()).map_err(|why| refusal(why, None))?;
+    for running in running_resources(node) {
+        let name = running.name();
+        let status = async { running.status().await.is_ok_and(|status| status.role == Role::Primary) };
+        if running.is_multi_copy() && tokio::time::timeout(STEP_TIMEOUT, status).await.unwrap_or(false) {
+            let why =
+                format!("this node is Primary of {name}, which has more than two hosts or a quorum; move it first");
+            return Err(refusal(why, Some(format!("resource move {name} NODE --promoted"))));
+        }
+        let checked = tokio::time::timeout(STEP_TIMEOUT, check_resource(node, &running)).await;
+        let result = checked.unwrap_or_else(|_| Err("it does not respond".to_owned()));
+        result.map_err(|why| refusal(format!("{name} could not continue: {why}"), Some(format!("why {name}"))))?;
+    }
+    match node.try_manager() {
+        Some(manager) => {
+            manager.check_replacement().await.map_err(|why| refusal(why, Some("cluster status".into())))?
+        }
+        None if member::is_member(node) => {
+            return Err(refusal("its cluster manager is not running", Some("status".into())));
+        }
+        None => {}
+    }
+    Ok(program)
+}
+
+fn running_resources(node: &Node) -> Vec<Arc<RunningResource>> {
+    node.names().iter().filter_map(|name| node.find(name)).collect()
+}
+
+fn own_arguments() -> impl Iterator<Item = OsString> {
+    std::env::args_os().skip(1)
+}
+
+/// Has the program parse this daemon's arguments. Release 0.1.0 refuses the additional one.
+async fn check_program(program: &Path) -> Result<(), String> {
+    let mut command = tokio::process::Command::new(program);
+    command.args(own_arguments()).arg("--check-replacement").stdin(Stdio::null()).kill_on_drop(true);
+    let output =
+        tokio::time::timeout(STEP_TIMEOUT, command.output()).await.map_err(|_| "it does not respond".to_owned())?;
+    let output = output.map_err(|error| error.to_string())?;
+    let first_line = String::from_utf8_lossy(&output.stderr).lines().next().map(str::to_owned);
+    if output.status.success() { Ok(()) } else { Err(first_line.unwrap_or_else(|| output.status.to_string())) }
+}
+
+/// The next daemon brings a resource up as its configuration file says, so nothing may differ from that on purpose.
+async fn check_resource(node: &Node, running: &RunningResource) -> Result<(), String> {
+    let (name, status) = (running.name(), running.status().await.map_err(|error| error.to_string())?);
+    let is_standalone = status.peers.iter().any(|peer| peer.connection == ConnectionState::StandAlone);
+    if is_standalone || !operate::to_attach(running, &status).is_empty() {
+        return Err("it is StandAlone or has a detached disk, and the new daemon would connect or attach it".to_owned());
+    }
+    if !running.overrides().is_empty() {
+        return Err(
+            "it has options that are not in its configuration file; put them there and run `shimai adjust`".to_owned()
+        );
+    }
+    if node.has_grants(name) == Some(false) && status.role == Role::Primary {
+        return Err("its peer runs kernel DRBD, so the cluster does not promote it again".to_owned());
+    }
+    if node.has_grants(name) == Some(true) && status.role == Role::Primary && status.peers.is_empty() {
+        return Err("it has no peer, and the cluster hands only a replicated resource to the new daemon; stop it first, or restart the daemon".to_owned());
+    }
+    let configuration = node.resumptions.configuration_of(name);
+    let config = node.config(configuration.as_deref().and_then(Path::to_str));
+    config.and_then(|config| node.resolve(&config, name)).map_err(|error| error.to_string())?;
+    running.request_resume(ResumeRequest::Check).await.map_err(|error| error.to_string())?
+}
+
+async fn start(node: Arc<Node>) -> Result<(), RequestError> {
+    let mut certain = node.replacement.deadline.lock().await;
+    let program = check(&node).await?;
+    // The other members begin to wait after this moment, so they wait longer than the virtual IPs stay.
+    let deadline = clock::now() + REPLACEMENT_TIMEOUT;
+    let manager = node.try_manager();
+    if let Some(manager) = &manager {
+        manager.announce_replacement().await.map_err(|why| refusal(why, Some("cluster status".into())))?;
+    }
+    let successor = prepare_successor(&node, program, deadline).await.inspect_err(|_| {
+        manager.iter().for_each(|manager| manager.cancel_replacement());
+    })?;
+    tracing::info!("replacing this daemon by {}, as process {}", program.display(), successor);
+    // systemd then takes this process's exit for that of a worker, so the unit stays active and its dependents keep running.
+    // It accepts no later keep-alive from this process.
+    let _ = sd_notify::notify(&[NotifyState::Watchdog, NotifyState::MainPid(successor)]);
+    *certain = Some(deadline);
+    node.shutdown_phase.send_replace(ShutdownPhase::Started);
+    Ok(())
+}
+
+async fn prepare_successor(node: &Node, program: &Path, deadline: Instant) -> Result<u32, RequestError> {
+    let mut resources = BTreeMap::new();
+    for running in running_resources(node) {
+        let name = running.name();
+        let status = tokio::time::timeout(STEP_TIMEOUT, running.status()).await;
+        let is_primary = status.map_err(|_| refusal("a resource does not respond", None))??.role == Role::Primary;
+        let configuration = node.resumptions.configuration_of(name).filter(|_| node.has_grants(name).is_none());
+        resources.insert(name.to_owned(), HandedResource { configuration, is_primary });
+    }
+    // systemd has sent SIGTERM meanwhile, and would be left with a running successor.
+    if *node.shutdown_phase.borrow() != ShutdownPhase::NotRequested {
+        return Err(RequestError::ShuttingDown);
+    }
+    let started = Handover::new(deadline, resources).write(node.run_dir()).and_then(|()| spawn_successor(program));
+    started.map_err(|source| {
+        let _ = std::fs::remove_file(node.run_dir().join(HANDOVER_FILE));
+        RequestError::System { action: "start the next daemon".into(), source }
+    })
+}
+
+/// Starts the process that becomes the next daemon, and returns its id. It is an orphan from the start, because systemd does not wait
+/// for a main process that was not its child when it learned of it.
+fn spawn_successor(program: &Path) -> std::io::Result<u32> {
+    // The next daemon gives its agents the limit that it starts with.
+    let limit = descriptor_limit::original().map(|limit| format!("ulimit -S -n {limit}; ")).unwrap_or_default();
+    let mut command = Command::new("/bin/sh");
+    command
+        .args(["-c", DETACH, &(limit + SUCCESSOR)])
+        .arg(program)
+        .args(own_arguments())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut shell = command.spawn()?;
+    // The successor's standard input must stay open until this process has exited.
+    std::mem::forget(shell.stdin.take());
+    String::from_utf8_lossy(&shell.wait_with_output()?.stdout).trim().parse().map_err(std::io::Error::other)
+}
+
+/// Ends this daemon's work so that the next one can continue it. A clean demotion saves the resync that follows a crash.
+pub(in crate::daemon) async fn hand_over(node: &Node, deadline: Instant) {
+    node.devices.keep_for_successor();
+    for_each_resource(node, |running| async move { drop(running.request_resume(ResumeRequest::Pause).await) }).await;
+    let manager = node.try_manager();
+    if let Some(manager) = &manager {
+        manager.release_for_replacement(deadline).await;
+    }
+    for_each_resource(node, |running| async move {
+        if running.command(ReplicaCommand::StepDown).await.is_ok() {
+            let _ = running.stop_gracefully().await;
+        }
+    })
+    .await;
+    if let Some(manager) = &manager {
+        node.recovery.next_supervisor_id();
+        manager.stop().await;
+    }
+}
+
+/// Runs `work` on all resources at once, for at most [`STEP_TIMEOUT`].
+async fn for_each_resource<F>(node: &Node, work: impl Fn(Arc<RunningResource>) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let tasks: JoinSet<()> = running_resources(node).into_iter().map(work).collect();
+    if tokio::time::timeout(STEP_TIMEOUT, tasks.join_all()).await.is_err() {
+        tracing::warn!("a resource did not stop in time, so the next daemon recovers it as after a crash");
+    }
+}

@@ -1,0 +1,240 @@
+//! The status collector: builds the report that all monitoring interfaces use. Its warnings cover this node's resources;
+//! `health` adds the others.
+//!
+//! Invariants: network clients cause at most one query per [`REPORT_CACHE_TIME`] to each resource's thread, however many they are.
+//! Nothing is collected without a request. A hung thread has at most one query pending, and delays only one report, by
+//! [`REPLY_TIMEOUT`].
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::sync::oneshot::{Receiver, error::TryRecvError};
+use tokio::time::{Instant, timeout_at};
+
+use super::cluster_advice::adapt_one;
+use crate::cluster::report::overview::Overview;
+use crate::cluster::report::timeline::{EventKind, TimelineEvent, format_event};
+use crate::control::copies::CopyStatus;
+use crate::control::status::ResourceStatus;
+use crate::control::vitals::Vitals;
+use crate::daemon::member;
+use crate::daemon::node::{Node, ShutdownPhase};
+use crate::io::task::{spawn, spawn_blocking};
+use crate::io::{clock, files};
+use crate::manager::Manager;
+use crate::replica::why::{Explanation, explain_with};
+use crate::watch::{LastChecks, Report, ResourceReport, TimelineEntry, Warning};
+
+/// How long a report is cached for network clients: a tenth of the shortest usual interval between load balancer
+/// checks.
+pub(in crate::daemon) const REPORT_CACHE_TIME: Duration = Duration::from_millis(100);
+/// The timeout for a resource's thread to reply. A thread that is this slow also misses its peer's pings.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the list of configured resources is cached.
+const NAMES_CACHE_TIME: Duration = Duration::from_secs(5);
+/// The maximum number of timeline events in a report.
+const TIMELINE_MAX: usize = 50;
+/// The tolerance for a verify's end time. It is computed from an age and a clock, each truncated to seconds, so it
+/// varies by less than this between reports.
+const JITTER_S: u64 = 2;
+
+#[derive(Debug, Default)]
+pub(in crate::daemon) struct StatusCollector(Mutex<Cache>);
+
+#[derive(Debug, Default)]
+struct Cache {
+    report: Option<(Instant, Arc<Report>)>,
+    configured: Option<(Instant, Vec<String>)>,
+    pending_replies: BTreeMap<String, Receiver<(ResourceStatus, Vitals)>>,
+    /// The times of the last verifies and drill. `None` until `proofs.json` is read.
+    check_times: Option<LastChecks>,
+    /// The copies of each multi-copy resource in the last report.
+    copies: BTreeMap<String, CopyStatus>,
+}
+
+/// Returns the copies of each multi-copy resource, as of the last report.
+pub(in crate::daemon) async fn copies(node: &Node) -> BTreeMap<String, CopyStatus> {
+    node.collector.0.lock().await.copies.clone()
+}
+
+/// Returns the cached report if it is younger than `age_max`, and otherwise collects a new one.
+pub(in crate::daemon) async fn report(node: &Arc<Node>, age_max: Duration) -> Arc<Report> {
+    let known =
+        move |cache: &Cache| cache.report.clone().filter(|(at, _)| at.elapsed() < age_max).map(|(_, report)| report);
+    if let Some(report) = known(&*node.collector.0.lock().await) {
+        return report;
+    }
+    // Collect in a task that continues if the client disconnects. Otherwise repeated disconnects could fill a thread's
+    // mailbox.
+    let node = Arc::clone(node);
+    let collecting = spawn(async move {
+        let mut cache = node.collector.0.lock().await;
+        if let Some(report) = known(&cache) {
+            return report;
+        }
+        let report = Arc::new(cache.collect(&node).await);
+        cache.report = Some((Instant::now(), Arc::clone(&report)));
+        report
+    });
+    collecting.await.unwrap_or_default()
+}
+
+/// A current report for the admin socket, whose timeline has whole commands.
+pub(in crate::daemon) async fn report_for_admin(node: &Arc<Node>) -> Report {
+    let mut report = Report::clone(&*report(node, Duration::ZERO).await);
+    if let Some(manager) = node.try_manager() {
+        report.timeline = timeline(&manager, format_event);
+    }
+    report
+}
+
+/// The advice for a copy that is not running. Finding the exact command costs too much for every report.
+fn why_command(resource: &str, _node: &str) -> Option<String> {
+    Some(format!("shimai why {resource}"))
+}
+
+/// Records that a complete drill has just passed.
+pub(in crate::daemon) async fn record_drill(node: &Node) {
+    node.collector
+        .0
+        .lock()
+        .await
+        .update_check_times(node, |check_times| check_times.drilled_s = Some(clock::time_of_day().as_secs()))
+        .await;
+}
+
+impl Cache {
+    async fn collect(&mut self, node: &Node) -> Report {
+        let mut report =
+            Report { node: node.name().into(), version: env!("CARGO_PKG_VERSION").into(), ..Report::default() };
+        self.query_resources(node, &mut report).await;
+        self.configured.take_if(|(at, _)| at.elapsed() > NAMES_CACHE_TIME);
+        let (_, configured) = self.configured.get_or_insert_with(|| (Instant::now(), node.all().unwrap_or_default()));
+        let is_up =
+            |name: &String| report.silent.contains(name) || report.resources.iter().any(|it| it.status.name == *name);
+        report.down = configured.iter().filter(|name| !is_up(name)).cloned().collect();
+        report.is_ending = *node.shutdown_phase.borrow() != ShutdownPhase::NotRequested;
+        report.at_ms = clock::time_of_day().as_millis() as u64;
+        describe_cluster(node, &mut report);
+        report.warnings = report.warnings_of_resources();
+        report
+            .warnings
+            .extend(self.copies.iter().flat_map(|(name, status)| crate::watch::copies::warnings(name, status)));
+        for ResourceReport { status, .. } in &report.resources {
+            let warning =
+                |Explanation { fact, rule, command }| Warning { subject: status.name.clone(), fact, rule, command };
+            let mut found = explain_with(status, self.copies.get(&status.name));
+            if node.has_grants(&status.name).is_some() {
+                found.iter_mut().for_each(|it| adapt_one(it, &status.name, node.name(), &why_command));
+            }
+            report.warnings.extend(found.into_iter().map(warning));
+        }
+        report.proofs = self.update_check_times(node, |check_times| record_verifies(check_times, &report)).await;
+        report
+    }
+
+    async fn query_resources(&mut self, node: &Node, report: &mut Report) {
+        self.pending_replies
+            .retain(|name, reply| node.find(name).is_some() && reply.try_recv() == Err(TryRecvError::Empty));
+        let names = node.names().into_iter().filter(|name| !self.pending_replies.contains_key(name));
+        let requests: Vec<_> =
+            names.filter_map(|name| node.find(&name)).map(|running| (running.vitals(), running)).collect();
+        let deadline = Instant::now() + REPLY_TIMEOUT;
+        self.copies.clear();
+        for (mut reply, running) in requests {
+            match timeout_at(deadline, &mut reply).await {
+                Ok(Ok((status, vitals))) => {
+                    // The deadline may have been used up by another resource, and this thread has just replied.
+                    if let Ok(Ok(Some(copies))) = tokio::time::timeout(REPLY_TIMEOUT, running.copy_status()).await {
+                        self.copies.insert(status.name.clone(), copies);
+                    }
+                    report.resources.push(ResourceReport { status, vitals });
+                }
+                Ok(Err(_)) if running.is_stopping() => {}
+                Ok(Err(_)) => report.silent.push(running.name().into()),
+                Err(_) => drop(self.pending_replies.insert(running.name().into(), reply)),
+            }
+        }
+        report.silent.extend(self.pending_replies.keys().cloned());
+    }
+
+    /// Applies `change` to the recorded verify and drill times, and saves them if they changed. A missing or corrupt
+    /// file reads as "never", so an alert asks for a new run.
+    async fn update_check_times(&mut self, node: &Node, change: impl FnOnce(&mut LastChecks)) -> LastChecks {
+        let path: PathBuf = node.state_dir().join("proofs.json");
+        let read = || serde_json::from_slice(&std::fs::read(&path).unwrap_or_default()).unwrap_or_default();
+        let check_times = self.check_times.get_or_insert_with(read);
+        let before = check_times.clone();
+        change(check_times);
+        if *check_times != before {
+            let text = serde_json::to_vec(check_times).expect("strings and numbers always serialize");
+            let written = spawn_blocking(move || {
+                files::replace(&path, &text).unwrap_or_else(|error| tracing::warn!("{}: {error}", path.display()));
+            });
+            // A slow disk must not delay a load balancer's check.
+            let _ = tokio::time::timeout(REPORT_CACHE_TIME, written).await;
+        }
+        check_times.clone()
+    }
+}
+
+fn record_verifies(check_times: &mut LastChecks, report: &Report) {
+    for ResourceReport { status, vitals } in &report.resources {
+        for (volume, vitals) in status.volumes.iter().zip(&vitals.volumes) {
+            let Some(at) = vitals.verified_ago_s.map(|ago| (report.at_ms / 1000).saturating_sub(ago)) else { continue };
+            let known = check_times.verified_s.entry(format!("{}/{}", status.name, volume.number)).or_default();
+            if at.abs_diff(*known) > JITTER_S {
+                *known = at;
+            }
+        }
+    }
+}
+
+fn describe_cluster(node: &Node, report: &mut Report) {
+    let Some(manager) = node.try_manager() else {
+        let failure = Some("the manager is not running".into());
+        report.cluster = member::is_member(node).then(|| Overview { failure, ..Overview::default() });
+        return;
+    };
+    report.cluster = Some(manager.glance());
+    report.timeline = timeline(&manager, without_values);
+}
+
+fn timeline(manager: &Manager, message: fn(&TimelineEvent) -> String) -> Vec<TimelineEntry> {
+    let state = manager.consensus().latest();
+    let latest = state.timeline.after(state.timeline.last().saturating_sub(TIMELINE_MAX as u64));
+    latest
+        .map(|it| TimelineEntry { number: it.number, cause: it.cause, at_s: it.at.0, sentence: message(it) })
+        .collect()
+}
+
+/// The sentence for readers over HTTP, who are not administrators.
+///
+/// Any value in a command may contain a password, and spaces. So everything from the first value on is left out.
+fn without_values(event: &TimelineEvent) -> String {
+    match event.detail.split_once('=').filter(|_| event.kind == EventKind::Configured) {
+        Some((head, _)) => {
+            format_event(&TimelineEvent { detail: format!("{head}=… (values are hidden)"), ..event.clone() })
+        }
+        None => format_event(event),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::status::Timestamp;
+
+    #[test]
+    fn timeline_for_http_hides_option_values() {
+        let shown = |detail: &str| {
+            let (at, kind, node, services) = (Timestamp(0), EventKind::Configured, "root".into(), Vec::new());
+            without_values(&TimelineEvent { number: 1, cause: None, at, kind, node, services, detail: detail.into() })
+        };
+        assert!(shown("resource move web bravo --force").ends_with(": resource move web bravo --force"));
+        assert!(shown("resource create a exec cmd=x secret=").ends_with(" a exec cmd=… (values are hidden)"));
+    }
+}

@@ -1,0 +1,67 @@
+//! The warnings that only this node can find, because their facts are not in the cluster log.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use crate::cluster::report::health::HealthWarning;
+use crate::daemon::monitoring::storage_status;
+use crate::daemon::node::Node;
+use crate::daemon::storage::{snapshots, volumes};
+use crate::io::clock;
+use crate::watch::storage_text;
+
+/// The time without any completed request after which a volume counts as not serving.
+const STALL_LIMIT: Duration = Duration::from_secs(5);
+/// How long a reply waits for a new measurement of this node's pools, and how often it does.
+const POOL_TIMEOUT: Duration = Duration::from_millis(500);
+const POOL_WAIT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Finds stalled requests, failing steps, certificate problems and, with `includes_pools`, full pools.
+pub(in crate::daemon) async fn warnings(node: &Node, includes_pools: bool) -> Vec<HealthWarning> {
+    let mut found: Vec<HealthWarning> = node.names().iter().filter_map(|name| stall(node, name)).collect();
+    found.extend(node.certificates.expiries.warnings(node.name(), clock::time_of_day().as_secs()));
+    let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return found };
+    for name in state.catalog().volumes.keys() {
+        let problem = volumes::problem(node, name).or_else(|| snapshots::transfer_problem(node, name));
+        found.extend(problem.map(|problem| storage_text::failing_step(name, node.name(), &problem).into_finding()));
+    }
+    if includes_pools && storage_status::is_in_use(state.catalog()) {
+        found.extend(node.health.pools.lock().await.refresh(node).await);
+    }
+    found
+}
+
+fn stall(node: &Node, name: &str) -> Option<HealthWarning> {
+    let (own, seconds) = (node.name(), STALL_LIMIT.as_secs());
+    (node.find(name)?.request_stall() >= STALL_LIMIT).then(|| {
+        HealthWarning::new(
+            name,
+            format!("client requests on {own} have made no progress for more than {seconds} s"),
+            "a request waits for the disks and links of the copies in sync, and for quorum",
+            format!(
+                "shimai status {name} --statistics    (on {own}; lower-pending is for its disk, pending for a peer)"
+            ),
+        )
+    })
+}
+
+/// The warnings from the last measurement of this node's pools. A slow pool must not delay every report.
+#[derive(Debug, Default)]
+pub(super) struct PoolWarnings {
+    known: Vec<HealthWarning>,
+    waited_at: Option<Instant>,
+}
+
+impl PoolWarnings {
+    async fn refresh(&mut self, node: &Node) -> Vec<HealthWarning> {
+        let mut limit = Duration::ZERO;
+        if self.waited_at.is_none_or(|at| at.elapsed() >= POOL_WAIT_INTERVAL) {
+            (limit, self.waited_at) = (POOL_TIMEOUT, Some(Instant::now()));
+        }
+        if let Ok(view) = timeout(limit, storage_status::local_view(node)).await {
+            self.known = view.pool_warnings();
+        }
+        self.known.clone()
+    }
+}

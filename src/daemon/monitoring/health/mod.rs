@@ -1,0 +1,138 @@
+//! Computes the cluster's health from the log and from what each member reports about itself.
+//!
+//! Invariants: nothing is computed without a request. Network clients cause at most one round of questions to the other
+//! members per [`CACHE_TIME`]. The checks of load balancers cause none, and never wait for one.
+
+mod local;
+mod preview;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+pub(in crate::daemon) use self::local::warnings as local_warnings;
+pub(in crate::daemon) use self::preview::preview;
+use super::collector::{self, REPORT_CACHE_TIME};
+use super::storage_status;
+use crate::cluster::report::health::{self, Health, HealthWarning};
+use crate::control::{LINE_BYTES_MAX, Response, encode};
+use crate::daemon::host::member_calls::{self, AskError};
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::node::Node;
+use crate::daemon::service::storage_commands::show::send_json;
+use crate::io::task::{boxed, spawn, spawn_blocking};
+use crate::manager::Manager;
+use crate::watch::Report;
+use crate::watch::full_report::FullReport;
+
+/// The topic of the member call that asks for a member's own warnings. The question says whether to include its pools.
+pub(in crate::daemon) const TOPIC: &str = "member-warnings";
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long network clients get the same warnings about the cluster.
+const CACHE_TIME: Duration = Duration::from_secs(1);
+
+/// What the health keeps between requests.
+#[derive(Debug, Default)]
+pub(in crate::daemon) struct HealthCache {
+    cluster: Mutex<Option<(Instant, Vec<HealthWarning>)>>,
+    pools: Mutex<local::PoolWarnings>,
+}
+
+/// The health for `status` and `why`. `pools` measures the pools afresh, which also covers members of older releases.
+pub(in crate::daemon) async fn with_pools(
+    manager: &Arc<Manager>,
+    pools: impl Future<Output = Vec<HealthWarning>>,
+    focus: Option<&str>,
+) -> Health {
+    let (reported, pools) = tokio::join!(ask_members(manager, false), pools);
+    compute(manager, [reported, pools].concat(), focus).await
+}
+
+/// The health with all pools measured afresh.
+pub(in crate::daemon) async fn current(manager: &Arc<Manager>) -> Health {
+    with_pools(manager, storage_status::pool_warnings(manager), None).await
+}
+
+async fn compute(manager: &Arc<Manager>, reported: Vec<HealthWarning>, focus: Option<&str>) -> Health {
+    let (shared, focus) = (Arc::clone(manager), focus.map(str::to_owned));
+    let computed = spawn_blocking(move || shared.health_with(reported, focus.as_deref())).await;
+    computed.unwrap_or_else(|error| Health::new(&manager.glance(), vec![unknown(manager.consensus().node(), &error)]))
+}
+
+fn unknown(node: &str, error: &dyn std::fmt::Display) -> HealthWarning {
+    let rule = "the daemon is overloaded or has just failed";
+    HealthWarning::new(node, format!("its health is unknown: {error}"), rule, "shimai cluster status").on_node(node)
+}
+
+/// Asks all reachable members at once, and returns their warnings in the order of their names.
+async fn ask_members(manager: &Arc<Manager>, includes_pools: bool) -> Vec<HealthWarning> {
+    let (state, missing, mut calls) = (manager.consensus().latest(), manager.missing(), JoinSet::new());
+    for member in state.members.keys().filter(|member| !missing.contains(member)) {
+        let (manager, member) = (Arc::clone(manager), member.clone());
+        calls.spawn(boxed(async move {
+            let found = match member_calls::ask(&manager, &member, TOPIC, &includes_pools, CALL_TIMEOUT).await {
+                Ok(found) => found,
+                Err(AskError::NoReply(error)) => vec![unknown(&member, &error)],
+                // The member runs an older release.
+                Err(_) => Vec::new(),
+            };
+            (member, found)
+        }));
+    }
+    let mut replies: Vec<(String, Vec<HealthWarning>)> = calls.join_all().await;
+    replies.sort_by(|one, other| one.0.cmp(&other.0));
+    replies.into_iter().flat_map(|(_, found)| found).collect()
+}
+
+/// The warnings about the cluster, at most `age_max` old. `None` if no manager runs.
+async fn cluster_warnings(node: &Arc<Node>, age_max: Duration) -> Option<Vec<HealthWarning>> {
+    let (manager, shared) = (node.try_manager()?, Arc::clone(node));
+    // The task continues if the client disconnects, so that its result is cached.
+    let task = spawn(async move {
+        let mut cache = shared.health.cluster.lock().await;
+        if let Some((_, known)) = cache.as_ref().filter(|(at, _)| at.elapsed() < age_max) {
+            return known.clone();
+        }
+        let found = compute(&manager, ask_members(&manager, true).await, None).await.warnings;
+        *cache = Some((Instant::now(), found.clone()));
+        found
+    });
+    Some(task.await.unwrap_or_else(|error| vec![unknown(node.name(), &error)]))
+}
+
+/// The report with all warnings, for network clients.
+pub(in crate::daemon) async fn report(node: &Arc<Node>) -> FullReport {
+    let of_cluster = cluster_warnings(node, CACHE_TIME).await;
+    let report = collector::report(node, REPORT_CACHE_TIME).await;
+    complete(node, Report::clone(&report), of_cluster).await
+}
+
+/// Sends a current report to an admin client. One for `shimai check` does not wait for the cluster's warnings.
+pub(in crate::daemon) async fn send_report(node: &Arc<Node>, is_for_check: bool, out: &ReplySink) {
+    let report = if is_for_check {
+        FullReport::new(collector::report_for_admin(node).await, Vec::new())
+    } else {
+        let (of_cluster, report) =
+            tokio::join!(cluster_warnings(node, Duration::ZERO), collector::report_for_admin(node));
+        complete(node, report, of_cluster).await
+    };
+    // Clients of older releases read only the first response.
+    let whole = Response::Text(serde_json::to_string(&report).expect("a report has only string keys"));
+    if encode(&whole).len() <= LINE_BYTES_MAX { out.send(whole).await } else { send_json(&report, out).await }
+}
+
+async fn complete(node: &Node, report: Report, of_cluster: Option<Vec<HealthWarning>>) -> FullReport {
+    let warnings = match of_cluster {
+        Some(warnings) => warnings,
+        None => {
+            let of_manager = report.cluster.as_ref().map(|cluster| health::of_overview(cluster, &report.node));
+            [of_manager.unwrap_or_default(), local_warnings(node, false).await].concat()
+        }
+    };
+    let state = node.try_manager().map(|manager| manager.consensus().latest());
+    let catalog_volumes = state.iter().flat_map(|state| state.catalog().volumes.keys().cloned()).collect();
+    FullReport { catalog_volumes, ..FullReport::new(report, warnings) }
+}

@@ -1,0 +1,23 @@
+//! Tells a client which volumes its command would stop, before the client sends that command.
+
+use crate::cluster::report::forecast::PlannedChange;
+use crate::control::Response;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::monitoring::cluster_advice::run_blocking;
+use crate::daemon::node::Node;
+
+/// Sends the warnings for `shutdown`, `detach [RESOURCE]` or a cluster command. It changes nothing.
+pub(in crate::daemon) async fn preview(node: &Node, command: &[String], out: &ReplySink) {
+    let command = command.to_vec();
+    let found = run_blocking(node, move |manager| {
+        let (node, resource) = (manager.consensus().node(), command.get(1).map(String::as_str));
+        match command.first().map(String::as_str) {
+            Some("shutdown") => manager.stop_warnings(PlannedChange::Shutdown(node)),
+            Some("detach") => manager.stop_warnings(PlannedChange::Detach { node, resource }),
+            _ => manager.preview(&command),
+        }
+    });
+    for warning in found.await.unwrap_or_default() {
+        out.send(Response::Text(warning)).await;
+    }
+}

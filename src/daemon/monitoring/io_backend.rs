@@ -1,0 +1,30 @@
+//! Reports facts about the daemon's process: the I/O back end and the buffered volumes of each resource, quorum, and open ports.
+
+use crate::control::Response;
+use crate::control::status::{BlockDevice, DaemonInfo};
+use crate::daemon::node::Node;
+
+/// The reply to `version` with the option `json`.
+pub(in crate::daemon) async fn describe(node: &Node) -> Response {
+    let lacks_quorum = match node.try_manager() {
+        Some(manager) => !*manager.consensus().has_quorum().borrow(),
+        None => crate::daemon::member::is_member(node),
+    };
+    let (version, warnings) =
+        (env!("CARGO_PKG_VERSION").to_owned(), crate::daemon::resources::open_ports::warnings(node));
+    let mut info = DaemonInfo { version, lacks_quorum, warnings, ..DaemonInfo::default() };
+    for name in node.names() {
+        let Some(running) = node.find(&name) else { continue };
+        let notes = running.store_notes(None).await;
+        let mut buffered: Vec<u16> = notes.iter().filter(|note| note.is_buffered).map(|note| note.volume).collect();
+        buffered.dedup();
+        info.buffered_volumes.insert(name.clone(), buffered);
+        info.copies.extend(running.copy_status().await.ok().flatten().map(|status| (name.clone(), status)));
+        info.io_backends.insert(name, running.io_backend().name().to_owned());
+    }
+    for device in crate::daemon::resources::local_devices::list(node).await {
+        let listed = BlockDevice { path: device.path.display().to_string(), front_end: device.front_end.to_string() };
+        info.block_devices.entry(format!("{}/{}", device.resource, device.volume)).or_default().push(listed);
+    }
+    Response::Text(serde_json::to_string(&info).expect("its keys are strings"))
+}

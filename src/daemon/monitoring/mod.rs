@@ -1,0 +1,10 @@
+//! Collects the status, health and events that commands and the monitoring interfaces report.
+
+pub(super) mod cluster_advice;
+pub(super) mod collector;
+pub(super) mod events;
+pub(super) mod health;
+pub(super) mod io_backend;
+pub(super) mod storage_reports;
+pub(super) mod storage_status;
+pub(super) mod telemetry;

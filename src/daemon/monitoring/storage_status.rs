@@ -1,0 +1,125 @@
+//! Collects what `status`, `why` and the monitoring interfaces report about pools and catalog volumes.
+//!
+//! `status` and `why` measure the pools of all nodes, and the monitoring interfaces use cached measurements.
+//! `watch::storage_text` has the wording.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+
+use super::health;
+use crate::cluster::catalog::{self, Catalog};
+use crate::cluster::report::health::HealthWarning;
+use crate::daemon::node::Node;
+use crate::daemon::service::storage_commands::probe::probe;
+use crate::daemon::service::storage_commands::show::{from_log, measure_pools};
+use crate::daemon::storage::pools;
+use crate::manager::Manager;
+use crate::watch::metrics::Supplement;
+use crate::watch::storage_view::StorageView;
+use crate::watch::{Warning, storage_text};
+
+/// How long `status` and `why` wait for the usage of a pool. A node that has just failed still counts as online.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(in crate::daemon) fn is_in_use(catalog: &Catalog) -> bool {
+    !catalog.volumes.is_empty() || !catalog.pools.is_empty()
+}
+
+/// The cluster's part of `status`, with the sections about volumes and pools if the catalog has any.
+pub(in crate::daemon) async fn status_text(manager: &Arc<Manager>, is_full: bool) -> String {
+    let mut view = StorageView::default();
+    let pools = async {
+        view = measured_view(manager).await;
+        online_pool_warnings(manager, &view)
+    };
+    let health = health::with_pools(manager, pools, None).await;
+    let mut sections = vec![manager.status_report_with(is_full, &health).await];
+    sections.extend(storage_text::status_sections(&view, manager.consensus().latest().catalog()));
+    sections.join("\n\n")
+}
+
+/// The warnings about the pools of all nodes.
+pub(in crate::daemon) async fn pool_warnings(manager: &Arc<Manager>) -> Vec<HealthWarning> {
+    online_pool_warnings(manager, &measured_view(manager).await)
+}
+
+/// An offline node has its own warning.
+fn online_pool_warnings(manager: &Manager, view: &StorageView) -> Vec<HealthWarning> {
+    let state = manager.consensus().latest();
+    let pools = view.pools.iter().filter(|pool| catalog::is_online(&state, &pool.node)).cloned().collect();
+    StorageView { pools, ..StorageView::default() }.pool_warnings()
+}
+
+/// The volumes, and the pools with their current usage. It is empty while the catalog is.
+async fn measured_view(manager: &Arc<Manager>) -> StorageView {
+    if !is_in_use(manager.consensus().latest().catalog()) {
+        return StorageView::default();
+    }
+    let mut view = from_log(manager);
+    view.pools = if view.is_stale { Vec::new() } else { measure_pools(manager, view.pools, STATUS_TIMEOUT).await };
+    view
+}
+
+/// Explains the state of one volume or pool of the catalog, or of all. Returns nothing without quorum.
+pub(in crate::daemon) async fn explain(node: &Node, name: Option<&str>) -> Vec<Warning> {
+    let Some(manager) = node.try_manager() else { return Vec::new() };
+    let Some(state) = manager.current_state().filter(|state| state.catalog().version > 0) else { return Vec::new() };
+    let catalog = state.catalog();
+    let is_selected = |candidate: &str| name.is_none_or(|name| name == candidate);
+    let (mut found, mut problems) = (Vec::new(), JoinSet::new());
+    let mut asked = BTreeSet::new();
+    for (host, _) in state.members.iter().filter(|(host, _)| catalog::is_online(&state, host)) {
+        let own = catalog::volumes_of(&state, host).into_iter().filter(|volume| is_selected(volume));
+        asked.extend(own.map(|volume| (volume, host.clone())));
+    }
+    let discarded = catalog.tombstones.values().map(|tombstone| &tombstone.disk.volume);
+    for volume in BTreeSet::from_iter(catalog.volumes.keys().chain(discarded)) {
+        if is_selected(volume) {
+            found.extend(storage_text::explain(catalog, volume));
+        }
+    }
+    found.extend(name.and_then(|name| storage_text::last_undone(catalog, name)));
+    for (volume, host) in asked {
+        let manager = Arc::clone(&manager);
+        problems.spawn(async move {
+            let status = probe(&manager, &host, &volume).await.ok()?;
+            let problem = status.problem.or(status.transfer_problem)?;
+            Some(storage_text::failing_step(&volume, &host, &problem))
+        });
+    }
+    // A volume also depends on the pools of its disks.
+    let copies = name.and_then(|name| catalog.volumes.get(name)).into_iter().flat_map(|volume| &volume.copies);
+    let used: Vec<_> = copies.filter_map(|(host, copy)| Some((copy.disk.pool.as_ref()?, host))).collect();
+    let mut view = from_log(&manager);
+    found.extend(view.volumes.iter().filter(|volume| is_selected(&volume.name)).flat_map(storage_text::explain_hosts));
+    view.pools.retain(|pool| is_selected(&pool.name) || used.contains(&(&pool.name, &pool.node)));
+    view.pools.retain(|pool| catalog::is_online(&state, &pool.node));
+    view.pools = measure_pools(&manager, view.pools, STATUS_TIMEOUT).await;
+    found.extend(problems.join_all().await.into_iter().flatten());
+    found.extend(view.pool_warnings().into_iter().map(Warning::of_finding));
+    found.extend(view.pools.iter().filter(|pool| pool.disks == 0).filter_map(storage_text::unusable_pool));
+    found
+}
+
+/// The volumes of the cluster and this node's pools. Options are left out, because a handler can contain a password.
+pub(in crate::daemon) async fn local_view(node: &Node) -> StorageView {
+    let Some(manager) = node.try_manager() else { return StorageView::default() };
+    let mut view = from_log(&manager);
+    drop(manager);
+    view.pools.retain(|pool| pool.node == node.name());
+    if !view.pools.is_empty() {
+        let mut usage = pools::local_usage(node).await;
+        view.pools.retain_mut(|pool| usage.remove(&pool.name).map(|usage| pool.set_usage(usage)).is_some());
+    }
+    view.volumes.iter_mut().for_each(|volume| volume.options.clear());
+    view
+}
+
+/// The data for the metrics that a report does not have.
+pub(in crate::daemon) async fn supplement(node: &Node) -> Supplement {
+    let copies = super::collector::copies(node).await;
+    Supplement { storage: local_view(node).await, certificates: node.certificates.expiries.all(), copies }
+}

@@ -1,0 +1,75 @@
+//! The outcome of an attach, beyond the machine's first answer.
+//!
+//! The machine answers when it has read the disk. While connected, the peer can still refuse the disk after that. And
+//! where the machine finds no metadata, the disk may only have grown.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access};
+
+use super::running::RunningResource;
+use crate::config::{MetaDisk, Volume};
+use crate::control::refusal::ConfigurationRefusal;
+use crate::daemon::host::error::RequestError;
+use crate::engine::offline::find_old_end;
+use crate::io::task::spawn_blocking;
+use crate::model::state::{ConnectionState, DiskState};
+use crate::replica::refusal::{Code, Refusal};
+
+/// How often the status is read while the nodes compare their disks. That normally takes one round trip.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Waits until a disk that was attached while connected has been accepted or refused.
+pub(in crate::daemon) async fn wait_for_handshake(
+    running: &RunningResource,
+    volume: usize,
+) -> Result<(), RequestError> {
+    loop {
+        let status = running.status().await?;
+        let Some(own) = status.volumes.get(volume) else { return Ok(()) };
+        // A resync target stays Negotiating while its before-resync-target handler runs, but it has been accepted.
+        let mut peer_link = status.peers.iter().filter_map(|peer| peer.volume(own.number));
+        let is_comparing = peer_link.any(|peer_link| peer_link.replication == ConnectionState::Connected);
+        match own.disk {
+            DiskState::Negotiating if is_comparing => tokio::time::sleep(POLL_INTERVAL).await,
+            DiskState::Diskless | DiskState::Failed => {
+                let path = running.resource().volumes[volume].disk.clone().unwrap_or_default();
+                let reason =
+                    own.reason.as_deref().unwrap_or("the disk was detached while it was compared with the peer's");
+                let refusal = Refusal::configuration(ConfigurationRefusal::DataNotCurrent, format!("{path}: {reason}"));
+                return Err(RequestError::Refused(refusal.next(format!("why {}", status.name))));
+            }
+            _ => return Ok(()),
+        }
+    }
+}
+
+/// The refusal for a disk that has no metadata at its end, if the metadata is found where the disk once ended.
+pub(in crate::daemon) async fn grown_disk(resource: &str, volume: &Volume, state_dir: &Path) -> Option<Refusal> {
+    let disk = volume.disk.clone().filter(|_| volume.meta == MetaDisk::Internal)?;
+    let (path, directory, minor) = (PathBuf::from(&disk), state_dir.to_owned(), volume.minor);
+    let bytes = spawn_blocking(move || find_old_end(&path, &directory, minor)).await.ok()??;
+    let message = format!("{disk}: the disk has grown; its metadata is where it ended at {bytes} bytes");
+    let next = format!("check-resize {resource}/{}", volume.number);
+    Some(Refusal::configuration(ConfigurationRefusal::NoMetadata, message).next(next))
+}
+
+/// Whether an attach has failed because the disk is failing or full, and not because it is missing, in use or the wrong one.
+pub(in crate::daemon) async fn is_disk_error(error: &RequestError, volume: &Volume) -> bool {
+    let RequestError::Refused(Refusal { code: Code::Configuration(code), .. }) = error else { return false };
+    let Some(paths) = crate::daemon::settings::backing_paths(volume) else { return false };
+    let path = match code {
+        ConfigurationRefusal::MetadataUnreadable => return true,
+        ConfigurationRefusal::CannotOpenDisk => paths.data,
+        ConfigurationRefusal::CannotOpenMetaDisk => paths.metadata.unwrap_or(paths.data),
+        _ => return false,
+    };
+    // Opening measures and flushes the store, so that can fail with an I/O error too. The refusal does not carry the errno.
+    let is_present = move || match access(&path, AccessFlags::R_OK | AccessFlags::W_OK) {
+        Ok(()) => !path.is_dir(),
+        Err(errno) => matches!(errno, Errno::EIO | Errno::EROFS),
+    };
+    spawn_blocking(is_present).await.unwrap_or(false)
+}

@@ -1,0 +1,78 @@
+//! Handles the `checkpoint` verbs, and the other requests of `backup`.
+
+use crate::control::checkpoint::CheckpointStatus;
+use crate::control::identity::DataIdentity;
+use crate::control::{Request, Response, Verb};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::node::Node;
+use crate::io::random::random_u64;
+use crate::io::{clock, date};
+use crate::model::generation_id::GenerationId;
+use crate::model::ids::CheckpointId;
+use crate::replica::event::Command;
+
+pub(in crate::daemon) async fn perform(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+    let unknown = |message: String| RequestError::Unknown { message };
+    let whole = || unknown("a checkpoint covers one whole resource; name a resource".into());
+    let name = request.resource.as_deref().ok_or_else(whole)?;
+    let running = node.require(name)?;
+    if request.volume.is_some() {
+        return super::running::volumes(&running.resource(), request.volume).and(Err(whole()));
+    }
+    let mut listed = running.checkpoints().await?;
+    let named = request.options.checkpoint.as_deref().map(|text| {
+        let id = CheckpointId::parse(text).filter(|_| listed.iter().any(|known| known.name == text));
+        id.ok_or_else(|| {
+            unknown(format!("{name} has no checkpoint {text:?} here; see `shimai checkpoint list {name}`"))
+        })
+    });
+    match (request.verb, named.transpose()?) {
+        (Verb::CheckpointCreate, since) => {
+            let random =
+                random_u64().map_err(|source| RequestError::System { action: "get random bytes".into(), source })?;
+            let known = listed.iter().filter_map(|known| CheckpointId::parse(&known.name));
+            let id = CheckpointId::after(known, clock::time_of_day().as_secs(), random as u32);
+            running.make_checkpoint(id, since).await?;
+            listed = running.checkpoints().await?;
+            listed.retain(|known| known.name == id.to_string());
+        }
+        (Verb::CheckpointList, _) => {}
+        (Verb::CheckpointRelease, Some(id)) => return running.release_images(id),
+        (Verb::CheckpointForget, Some(id)) => return running.command(Command::ForgetCheckpoint(id)).await,
+        (verb, _) => return Err(unknown(format!("{verb} needs the name of a checkpoint"))),
+    }
+    let text = match request.options.json {
+        true => serde_json::to_string(&listed).expect("the list contains no maps, so it serializes"),
+        false if listed.is_empty() => format!("{name} has no checkpoint here"),
+        false => listed.iter().map(lines).collect::<Vec<_>>().join("\n"),
+    };
+    out.send(Response::Text(text)).await;
+    Ok(())
+}
+
+/// Sends what distinguishes a running resource from others of the same name.
+pub(in crate::daemon) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
+    let (resource, mut identity) = (node.require(name)?.resource(), DataIdentity::default());
+    if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) {
+        identity.cluster = Some(state.name.clone());
+        let volume = state.catalog().volumes.get(name).filter(|volume| volume.host(node.name()).is_some());
+        identity.volume_id = volume.map(|volume| volume.id);
+    }
+    if let Some(volume) = resource.volumes.first()
+        && let Ok(superblock) = super::generation_ids::read(volume).await
+    {
+        let set = &superblock.generations;
+        let all = [set.current].into_iter().chain(set.bitmap).chain(set.history);
+        identity.generations =
+            all.filter(|id| !id.is_none() && !id.is_just_created()).map(GenerationId::masked).collect();
+    }
+    out.send(Response::Text(serde_json::to_string(&identity).expect("an identity contains no maps"))).await;
+    Ok(())
+}
+
+fn lines(CheckpointStatus { name, made, changed_bytes, is_on_peer, images }: &CheckpointStatus) -> String {
+    let location = if *is_on_peer { "both nodes" } else { "this node" };
+    let head = format!("{name}  {}  on {location}  {} KiB changed since", date::date(*made), changed_bytes >> 10);
+    images.iter().fold(head, |text, image| format!("{text}\n  {image}"))
+}

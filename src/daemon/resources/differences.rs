@@ -1,0 +1,341 @@
+//! What operators do about the differences that a verify finds: `verify --wait`, `differences` and `repair`.
+//!
+//! All three arrive as the verb `verify`, with the subcommand as the only entry of `words`.
+
+use std::fmt::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::sync::{RwLock, watch};
+
+use super::running::RunningResource;
+use crate::cluster::agent::tools::{self, AttributeScope};
+use crate::cluster::differences::{self as cluster, VerifyDifferences};
+use crate::cluster::status::Timestamp;
+use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
+use crate::control::split_brain::size;
+use crate::control::status::ResourceStatus;
+use crate::control::{Options, Request, Response, Verb};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::node::Node;
+use crate::io::clock;
+use crate::manager::Manager;
+use crate::model::state::ConnectionState;
+use crate::replica::event::Command;
+use crate::replica::refusal::{Code, Refusal};
+use crate::replica::{DifferenceRequest, DifferenceSample, Differences};
+
+/// Ranges of a volume that are listed by default, and with `--all`.
+const RANGES_SHOWN: usize = 16;
+const RANGES_MAX: usize = 10_000;
+/// How often progress is reported.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// How often known differences are reported to the cluster again: it forgets them when a node rejoins.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::daemon) enum Subcommand {
+    VerifyAndWait,
+    List,
+    Repair,
+}
+
+impl Subcommand {
+    /// The subcommand that a request names, and the request without the options that only the subcommand has.
+    pub(in crate::daemon) fn of(request: &Request) -> Option<(Self, Request)> {
+        let ([argument], Verb::Verify) = (request.options.words.as_slice(), request.verb) else { return None };
+        let options = Options { words: Vec::new(), ..request.options.clone() };
+        let (subcommand, options) = match argument.as_str() {
+            "wait" => (Self::VerifyAndWait, options),
+            _ if options.start_sector.or(options.stop_sector).is_some() => return None,
+            "differences" => (Self::List, Options { all: false, json: false, ..options }),
+            "repair" => (Self::Repair, Options { keep: None, no_undo: false, ..options }),
+            _ => return None,
+        };
+        Some((subcommand, Request { options, ..request.clone() }))
+    }
+}
+
+/// Runs a subcommand on each resource that is meant. One that fails does not stop the others.
+pub(in crate::daemon) async fn perform(
+    node: &Node,
+    subcommand: Subcommand,
+    request: &Request,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
+    let names = match &request.resource {
+        Some(name) => vec![name.clone()],
+        None if subcommand == Subcommand::Repair => {
+            return Err(RequestError::Unknown { message: "repair takes one resource; name it".to_owned() });
+        }
+        None => node.all()?,
+    };
+    let (mut errors, mut listed) = (Vec::new(), Vec::new());
+    for name in names {
+        let work = async {
+            let running = node.require(&name)?;
+            match subcommand {
+                _ if running.is_multi_copy() => {
+                    super::multi_copy::run_subcommand(&running, subcommand, request, out, &mut listed).await
+                }
+                Subcommand::VerifyAndWait => verify_and_wait(&running, request, out).await,
+                Subcommand::List => list(&running, request, out, &mut listed).await,
+                Subcommand::Repair => repair(&running, request, out).await,
+            }
+        };
+        match work.await {
+            Err(error) if request.resource.is_some() => return Err(error),
+            result => errors.extend(result.err().map(|error| (name, error))),
+        }
+    }
+    if request.options.json {
+        out.send(Response::Text(format!("{:#}", json!(listed)))).await;
+    }
+    RequestError::of_several(errors)
+}
+
+/// Verifies the volumes one after the other. Fails with the first problem, after all have been verified.
+async fn verify_and_wait(running: &RunningResource, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+    let mut result = Ok(());
+    for volume in running.volumes(request.volume)? {
+        let status = running.status().await?;
+        let number = status.volumes[volume].number;
+        let link = status.peers.first().and_then(|peer| peer.volume(number));
+        let is_running = link.is_some_and(|link| link.replication == ConnectionState::VerifyS);
+        let Options { start_sector, stop_sector: stop, .. } = request.options;
+        // Success must mean that everything was compared, so an interrupted verify is not resumed.
+        let start = start_sector.or((!is_running && stop.is_none()).then_some(0));
+        let verified = async {
+            running.command(Command::Verify { volume, start, stop }).await?;
+            with_progress(running, volume, DifferenceRequest::WaitForVerify, out).await
+        };
+        let verified = verified.await;
+        if verified.is_ok() {
+            out.send(Response::Text(format!("{}/{number}: verify found no differences", status.name))).await;
+        }
+        result = result.and(verified);
+    }
+    result
+}
+
+async fn with_progress(
+    running: &RunningResource,
+    volume: usize,
+    request: DifferenceRequest,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
+    let work = running.request_difference(volume, request);
+    tokio::pin!(work);
+    loop {
+        if let Ok(result) = tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
+            return result;
+        }
+        let status = running.status().await?;
+        let (name, number) = (&status.name, status.volumes[volume].number);
+        let Some(link) = status.peers.first().and_then(|peer| peer.volume(number)) else { continue };
+        let message = match request {
+            DifferenceRequest::WaitForVerify => format!("verify of {name}/{number}"),
+            _ => format!("repair of {name}/{number}, {} KiB left", link.out_of_sync_kib),
+        };
+        out.set_waiting_for(message.clone());
+        out.send(Response::Progress {
+            sentence: message,
+            percent: link.sync.map(|sync| sync.done_percent),
+            rate_bytes_per_s: link.sync.map(|sync| sync.rate_kib_per_s.saturating_mul(1024)),
+            seconds_left: link.sync.and_then(|sync| sync.seconds_left),
+        })
+        .await;
+    }
+}
+
+async fn repair(running: &RunningResource, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+    let status = running.status().await?;
+    let (name, own) = (&status.name, status.node_name.as_str());
+    let peer =
+        status.peers.first().ok_or_else(|| RequestError::Refused(StateRefusal::NoNetConfig.into()))?.name.as_str();
+    let Some(source) = request.options.keep.as_deref() else {
+        let message =
+            format!("two copies have no majority; name the node with the right data: --from {own} or --from {peer}");
+        return Err(RequestError::Unknown { message });
+    };
+    if ![own, peer].contains(&source) {
+        return Err(RequestError::Unknown {
+            message: format!("{source} is not a node of {name}; --from takes {own} or {peer}"),
+        });
+    }
+    let (from_peer, keeps_undo) = (source != own, !request.options.no_undo);
+    let target = if from_peer { own } else { peer };
+    let before = running.differences(0).await?;
+    let (mut result, mut has_copied) = (Ok(()), false);
+    for volume in running.volumes(request.volume)? {
+        let repaired = with_progress(running, volume, DifferenceRequest::Repair { from_peer, keeps_undo }, out).await;
+        if repaired.is_ok() {
+            let number = status.volumes[volume].number;
+            let bytes = before[volume].as_ref().map_or(0, |differences| differences.bytes);
+            has_copied |= bytes > 0;
+            out.send(Response::Text(match bytes {
+                0 => format!("{name}/{number}: no blocks are marked as different"),
+                _ => format!("{name}/{number}: copied {} from {source} to {target}", size(bytes)),
+            }))
+            .await;
+        }
+        result = result.and(repaired);
+    }
+    if has_copied && keeps_undo {
+        let hint = format!(
+            "to see what {target} has saved of the overwritten blocks, run there: shimai split-brain show {name}"
+        );
+        out.send(Response::Text(hint)).await;
+    }
+    result
+}
+
+async fn list(
+    running: &RunningResource,
+    request: &Request,
+    out: &ReplySink,
+    listed: &mut Vec<serde_json::Value>,
+) -> Result<(), RequestError> {
+    let status = running.status().await?;
+    let (name, own) = (&status.name, status.node_name.as_str());
+    let peer = status.peers.first().map_or("", |peer| peer.name.as_str());
+    for volume in running.volumes(request.volume)? {
+        // The marks can be listed without the contents: during a verify, or with a peer that cannot send them.
+        let inspected = running.request_difference(volume, DifferenceRequest::Inspect).await;
+        let ranges_max = if request.options.all { RANGES_MAX } else { RANGES_SHOWN };
+        let number = status.volumes[volume].number;
+        let Some(differences) = running.differences(ranges_max).await?.swap_remove(volume) else {
+            let message = format!("volume {number} is not connected and UpToDate on both nodes");
+            let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message);
+            return inspected.and(Err(RequestError::Refused(refusal.next(format!("why {name}")))));
+        };
+        if request.options.json {
+            listed.push(as_json(&status, number, peer, &differences));
+            continue;
+        }
+        let mut text = as_text(&format!("{name}/{number}"), (own, peer), &differences);
+        match inspected {
+            _ if differences.bytes == 0 => {}
+            Ok(()) => {
+                text += &format!("\nnext: shimai repair {name}/{number} --from NODE    (NODE has the right data)")
+            }
+            Err(RequestError::Refused(refusal)) => {
+                text += &format!("\nthe contents are not shown: {}", refusal.sentence)
+            }
+            Err(error) => return Err(error),
+        }
+        out.send(Response::Text(text)).await;
+    }
+    Ok(())
+}
+
+fn hexadecimal(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
+}
+
+fn sample_at(differences: &Differences, offset: u64) -> Option<&DifferenceSample> {
+    differences.samples.iter().find(|sample| sample.compared.start == offset)
+}
+
+fn as_text(target: &str, (own, peer): (&str, &str), differences: &Differences) -> String {
+    if differences.bytes == 0 {
+        return format!("{target}: no blocks are marked as different");
+    }
+    let mut text = format!("{target}: {} differ between {own} and {peer}", size(differences.bytes));
+    let mut unlisted = differences.bytes;
+    for range in &differences.ranges {
+        let bytes = range.end - range.start;
+        unlisted = unlisted.saturating_sub(bytes.next_multiple_of(4096));
+        let _ = write!(text, "\n  {} +{bytes} ({})", range.start, size(bytes));
+        let Some(sample) = sample_at(differences, range.start) else { continue };
+        let (differing, compared, offset) = (sample.differing_bytes, sample.compared.end - range.start, sample.offset);
+        let _ = write!(text, "\n    {differing} of {compared} compared bytes differ; contents at offset {offset}:");
+        let width = own.len().max(peer.len());
+        for (node, bytes) in [(own, &sample.local), (peer, &sample.peer)] {
+            let _ = write!(text, "\n      {node:width$}  {}", hexadecimal(bytes));
+        }
+    }
+    if unlisted > 0 {
+        let _ = write!(text, "\n  {} more are not listed; --all lists up to {RANGES_MAX} ranges", size(unlisted));
+    }
+    text
+}
+
+fn as_json(status: &ResourceStatus, number: u16, peer: &str, differences: &Differences) -> serde_json::Value {
+    let ranges = differences.ranges.iter().map(|range| {
+        let sample = sample_at(differences, range.start).map(|sample| {
+            json!({
+                "compared_bytes": sample.compared.end - sample.compared.start, "differing_bytes": sample.differing_bytes,
+                "offset": sample.offset, "local": hexadecimal(&sample.local), "peer": hexadecimal(&sample.peer),
+            })
+        });
+        json!({"offset": range.start, "bytes": range.end - range.start, "sample": sample})
+    });
+    json!({
+        "name": status.name, "volume": number, "node_name": status.node_name, "peer_name": peer,
+        "bytes": differences.bytes, "ranges": ranges.collect::<Vec<_>>(),
+    })
+}
+
+/// A line for `status` about each volume whose copies differ.
+pub(in crate::daemon) fn status_lines(statuses: &[ResourceStatus]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for status in statuses {
+        for peer in &status.peers {
+            for link in peer.volumes.iter().filter(|link| status.differing_kib(link) > 0) {
+                let (name, number, kib, other) = (&status.name, link.number, link.out_of_sync_kib, &peer.name);
+                lines.push(format!(
+                    "{name}/{number}: warning: {kib} KiB differ from the copy on {other}; see shimai differences {name}"
+                ));
+            }
+        }
+    }
+    lines
+}
+
+/// Refuses a planned switchover that would change what applications read.
+pub(in crate::daemon) async fn refuse_promotion(running: &RunningResource) -> Result<(), RequestError> {
+    let all = running.differences(0).await?;
+    let bytes: u64 = all.iter().flatten().filter(|it| it.peer_was_primary).map(|it| it.bytes).sum();
+    if bytes == 0 {
+        return Ok(());
+    }
+    let message = format!(
+        "{} of this copy differ from the copy that applications have used. Repair them first, or promote with --force",
+        size(bytes)
+    );
+    let next = Some(format!("differences {}", running.name()));
+    Err(RequestError::Refused(Refusal { code: Code::State(StateRefusal::NoUpToDateDisk), sentence: message, next }))
+}
+
+/// Keeps the cluster informed of a resource's differences, for its timeline and for planned moves. Ends with the resource.
+pub(in crate::daemon) async fn report_to_cluster(
+    manager: Arc<RwLock<Option<Arc<Manager>>>>,
+    resource: String,
+    mut sizes: watch::Receiver<u64>,
+) {
+    let mut notice: Option<VerifyDifferences> = None;
+    let mut is_pending = false;
+    loop {
+        let changed = match is_pending || notice.is_some() {
+            true => tokio::time::timeout(REPORT_INTERVAL, sizes.changed()).await.unwrap_or(Ok(())),
+            false => sizes.changed().await,
+        };
+        if changed.is_err() {
+            return;
+        }
+        let kib = *sizes.borrow_and_update() / 1024;
+        let found = || VerifyDifferences::new(kib, Timestamp(clock::time_of_day().as_secs()));
+        notice = (kib > 0).then(|| notice.filter(|known| known.kib() == kib).unwrap_or_else(found));
+        let manager = manager.read().await.clone();
+        let Some(manager) = manager else { continue };
+        let request = tools::ToolRequest::Write {
+            subject: AttributeScope::Node { name: None, is_for_good: false },
+            name: cluster::attribute(&resource),
+            value: notice.map(|notice| notice.to_string()),
+        };
+        is_pending = matches!(manager.answer_tool(request).await, tools::ToolReply::Refused(_));
+    }
+}

@@ -1,0 +1,55 @@
+//! Keeps the local block devices of a resource as large as its volumes, and lists them for the status.
+
+use std::path::{Path, PathBuf};
+use std::sync::Weak;
+
+use tokio::sync::watch;
+
+use super::running::RunningResource;
+use crate::daemon::node::Node;
+use crate::io::task::spawn_blocking;
+use crate::manager::agents::{LocalDevice, grow_devices, local_devices};
+use crate::model::state::Role;
+
+/// Grows the devices after every change of size, also one that the peer has asked for. Returns when the resource ends.
+pub(in crate::daemon) async fn grow_on_resize(
+    run_dir: PathBuf,
+    running: Weak<RunningResource>,
+    mut sizes: watch::Receiver<()>,
+) {
+    while sizes.changed().await.is_ok() {
+        let Some(running) = running.upgrade() else { return };
+        for volume in running.resource().volumes {
+            if let Some(warning) = grow(&run_dir, &running, volume.number.0).await {
+                tracing::warn!(resource = running.name(), "{warning}");
+            }
+        }
+    }
+}
+
+/// Grows the devices of one volume. Returns a warning if one keeps its old size.
+pub(in crate::daemon) async fn grow(run_dir: &Path, running: &RunningResource, volume: u16) -> Option<String> {
+    running.status().await.ok().filter(|status| status.role == Role::Primary)?;
+    let name = running.name();
+    let why = grow_devices(run_dir, name, volume).await.err()?;
+    Some(format!(
+        "the block device of {name}/{volume} keeps its old size until you restart the service that uses it: {why}"
+    ))
+}
+
+/// Connects the resource's waiting devices that belong to this promotion.
+pub(in crate::daemon) async fn take_over(
+    node: &Node,
+    running: &RunningResource,
+    promotion_id: u64,
+    is_planned: bool,
+) -> Result<(), String> {
+    let running = node.require(running.name()).map_err(|error| error.to_string())?;
+    crate::daemon::devices::take_over(node, &running, promotion_id, is_planned).await
+}
+
+/// The node's working devices.
+pub(in crate::daemon) async fn list(node: &Node) -> Vec<LocalDevice> {
+    let run_dir = node.run_dir().to_owned();
+    spawn_blocking(move || local_devices(&run_dir)).await.unwrap_or_default()
+}

@@ -1,0 +1,134 @@
+//! `primary --force` under the cluster manager, for either kind of resource.
+//!
+//! A two-copy resource is promoted locally, and the manager then forces the grant. A multi-copy resource is only ever
+//! promoted by a grant. Its first force also records the copy set of the `.res` file in the cluster's log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::cluster::catalog::{self, CatalogError, Edit, GrantChange};
+use crate::cluster::effective;
+use crate::cluster::status::Timestamp;
+use crate::control::{Request, Response};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::node::Node;
+use crate::daemon::resources::operate;
+use crate::daemon::resources::running::RunningResource;
+use crate::daemon::service::cluster;
+use crate::io::clock;
+use crate::model::copies::CopySet;
+use crate::model::state::{DiskState, Role};
+
+/// How long the command waits for the promotion that follows the grant.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Declares this node's copy of a managed resource to be the good one.
+pub(in crate::daemon) async fn force(
+    node: &Arc<Node>,
+    request: &Request,
+    out: &Arc<ReplySink>,
+) -> Result<(), RequestError> {
+    let name = request.resource.as_deref().unwrap_or_default();
+    if let Err(error @ RequestError::Unknown { .. }) = node.require(name) {
+        return Err(error);
+    }
+    cluster::wait_for_disks(node, name, out).await;
+    let Some(running) = node.find(name).filter(|running| running.is_multi_copy()) else {
+        record_rules(node, request, None).await?;
+        operate::run_on_all(node, request, out).await?;
+        return cluster::force(node, name).await;
+    };
+    running.volumes(request.volume)?;
+    if running.resource().volumes.iter().any(|volume| volume.disk.is_none()) {
+        let message = format!("this node has no copy of {name}; force the node that has the data to keep");
+        return Err(RequestError::Cluster { message, is_usage: false, next: Some(format!("status {name}")) });
+    }
+    check_force_has_effect(node, &running).await?;
+    record_rules(node, request, Some(&running)).await?;
+    cluster::force(node, name).await?;
+    out.set_waiting_for(format!("the promotion of {name}"));
+    if tokio::time::timeout(PROMOTION_TIMEOUT, wait_for_promotion(&running)).await.is_err() {
+        out.send(Response::Text(format!(
+            "{name} is granted to this node, but not promoted yet; see shimai why {name}"
+        )))
+        .await;
+    }
+    Ok(())
+}
+
+/// Refuses a force after which the resource would still not serve: constraints ban this site, or this node holds the grant already.
+/// Only a new grant waives the minimum, and a holder that is alive gets none.
+async fn check_force_has_effect(node: &Node, running: &RunningResource) -> Result<(), RequestError> {
+    let (name, Some(manager)) = (running.name(), node.try_manager()) else { return Ok(()) };
+    let state = manager.consensus().latest();
+    catalog::check_site_is_allowed(&state, name, node.name(), Timestamp(clock::time_of_day().as_secs()))?;
+    let is_holder = catalog::holder(&state, name) == Some(node.name());
+    let Some(status) = running.copy_status().await?.filter(|status| is_holder && status.lacks_quorum) else {
+        return Ok(());
+    };
+    let minimum = status.minimum;
+    let error = if state.catalog().volumes.contains_key(name) {
+        CatalogError::new(format!(
+            "{name} is Primary here already, and its writes wait for {minimum} copies; bring a copy back, or lower the minimum"
+        ))
+        .next(format!("volume set {name} quorum=off"))
+    } else {
+        let service = catalog::volume_service(&effective::written(&state), name).unwrap_or_else(|| name.to_owned());
+        CatalogError::new(format!(
+            "{name} is Primary here already, and its writes wait for {minimum} copies; bring a copy back, or demote it, force it \
+             again, and set target-role=Started"
+        ))
+        .next(format!("resource meta {service} target-role=Unpromoted"))
+    };
+    Err(error.into())
+}
+
+/// Makes the grant record of a `.res` resource follow the same rules as the running resource.
+async fn record_rules(
+    node: &Node,
+    request: &Request,
+    multi_copy: Option<&RunningResource>,
+) -> Result<(), RequestError> {
+    let name = request.resource.as_deref().unwrap_or_default();
+    let Some(manager) = node.try_manager() else { return Ok(()) };
+    let state = manager.consensus().latest();
+    let is_recorded = state.grants.copies(name).is_some() == multi_copy.is_some();
+    if is_recorded || state.catalog().volumes.contains_key(name) {
+        return Ok(());
+    }
+    // The old record is lost with this change, so the force that follows must be able to succeed.
+    let running = node.require(name)?;
+    running.volumes(request.volume)?;
+    if running.status().await?.volumes.iter().any(|volume| volume.disk <= DiskState::Negotiating) {
+        let message = format!("a disk of {name} is not attached on this node; nothing was changed");
+        return Err(RequestError::Cluster { message, is_usage: false, next: Some(format!("why {name}")) });
+    }
+    let mut set = multi_copy.map(|_| super::copy_set(&node.config_for(name)?, name)).transpose()?;
+    if let Some(set) = &mut set {
+        set.site = set.site_of(node.name()).unwrap_or_default();
+    }
+    Ok(manager.update_catalog(|edit| replace_record(edit, name, set.as_ref())).await?)
+}
+
+fn replace_record(edit: &mut Edit<'_>, name: &str, set: Option<&CopySet>) -> Result<(), CatalogError> {
+    if edit.state.grants.copies(name).is_some() == set.is_some() {
+        return Ok(());
+    }
+    if let Some(holder) = catalog::holder(edit.state, name).filter(|holder| catalog::is_online(edit.state, holder)) {
+        let message = format!("{holder} serves {name} with another set of hosts than this node's configuration has");
+        return Err(CatalogError::new(message).next(format!("node standby {holder}")));
+    }
+    edit.change_grant(name, GrantChange::Clear);
+    if let Some(set) = set {
+        edit.change_grant(name, GrantChange::SetCopies { set: set.clone() });
+    }
+    Ok(())
+}
+
+async fn wait_for_promotion(running: &RunningResource) {
+    while running.status().await.is_ok_and(|status| status.role != Role::Primary) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

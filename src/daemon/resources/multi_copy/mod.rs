@@ -1,0 +1,136 @@
+//! Runs resources with more than two copies: starts them, connects them to the cluster manager, and reports their state.
+//!
+//! ```text
+//!   manager ── GrantView ──► views ──► engine ── CopyReport ──► manager
+//! ```
+//!
+//! Not here: the decisions (`replica::multi_copy`, `cluster::grants`), the copy set of a `.res` file (`config`), and
+//! changes of the copy set (`storage_commands`).
+
+mod force;
+mod status;
+mod verify;
+mod views;
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+pub(in crate::daemon) use self::force::force;
+pub(in crate::daemon) use self::status::{
+    TOPIC as STATUS_TOPIC, copy_status_on, explain, local_copy_status, status_lines,
+};
+pub(in crate::daemon) use self::verify::run_subcommand;
+pub(in crate::daemon) use self::views::forward_views;
+use super::running::RunningResource;
+use crate::config::{Config, OnNoData, Resource};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::member::MemberFile;
+use crate::daemon::node::Node;
+use crate::daemon::settings::{connections, digests, extended_settings};
+use crate::daemon::storage::volumes;
+use crate::engine::{MultiCopySpec, PeerSpec};
+use crate::manager::Manager;
+use crate::model::copies::CopySet;
+use crate::replica::MultiCopyOptions;
+
+/// The manager that starts this node's resources. Unlike `Node::manager`, it is set before that manager's first order.
+#[derive(Debug, Default)]
+pub(in crate::daemon) struct ManagerSlot(Mutex<Weak<Manager>>);
+
+impl ManagerSlot {
+    pub(in crate::daemon) fn set(&self, manager: &Arc<Manager>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(manager);
+    }
+
+    fn get(&self) -> Weak<Manager> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Whether a resource follows the multi-copy rules.
+pub(in crate::daemon) fn is_multi_copy(resource: &Resource) -> bool {
+    resource.is_multi_copy()
+}
+
+/// Returns the copy set that a configuration describes, or the reason why it cannot run.
+pub(in crate::daemon) fn copy_set(config: &Config, name: &str) -> Result<CopySet, RequestError> {
+    config.copy_set(name).map_err(|message| RequestError::Unsupported { message })
+}
+
+/// Refuses a multi-copy resource whose configuration cannot run. The cluster has checked that of a catalog volume.
+pub(in crate::daemon) fn check_configuration(
+    node: &Node,
+    config: &Config,
+    resource: &Resource,
+) -> Result<(), RequestError> {
+    if is_multi_copy(resource) && volumes::definition_path(node, &resource.name).is_none() {
+        copy_set(config, &resource.name)?;
+    }
+    Ok(())
+}
+
+/// Refuses a multi-copy resource that no grants would protect. Returns whether it was promoted outside the cluster.
+pub(in crate::daemon) fn check_management(node: &Node, name: &str) -> Result<bool, RequestError> {
+    let refuse = |message, next: String| Err(RequestError::Cluster { message, is_usage: false, next: Some(next) });
+    match node.has_grants(name) {
+        Some(true) => Ok(false),
+        Some(false) => refuse(
+            format!(
+                "{name} has more than two hosts or a quorum, which kernel DRBD cannot take part in; run shimai on all \
+                 hosts and remove peer-kind=kernel"
+            ),
+            "config show".into(),
+        ),
+        None if MemberFile::read(node).is_ok_and(|file| file.alone.iter().any(|alone| alone == name)) => Ok(true),
+        None if crate::daemon::member::is_member(node) => refuse(
+            format!(
+                "{name} has more than two hosts or a quorum, so only the cluster can run it; add it to the cluster"
+            ),
+            format!("resource create {name} volume promotable"),
+        ),
+        None => refuse(
+            format!(
+                "{name} has more than two hosts or a quorum, so only a cluster can decide which copies are in sync; \
+                 create a cluster of its hosts"
+            ),
+            "cluster init NAME".into(),
+        ),
+    }
+}
+
+/// Checks that a resource may start, and returns what its thread needs for the multi-copy rules, if it follows them.
+pub(in crate::daemon) fn prepare_start(
+    node: &Node,
+    config: &Config,
+    resource: &Resource,
+) -> Result<Option<MultiCopySpec>, RequestError> {
+    if !is_multi_copy(resource) {
+        return Ok(None);
+    }
+    check_configuration(node, config, resource)?;
+    let is_alone = check_management(node, &resource.name)?;
+    let (manager, name) = (if is_alone { Weak::new() } else { node.copy_manager.get() }, resource.name.clone());
+    let on_report = move |report| {
+        if let Some(manager) = manager.upgrade() {
+            manager.report_copies(&name, report);
+        }
+    };
+    let options = MultiCopyOptions { fails_without_quorum: fails_without_quorum(resource), is_alone };
+    Ok(Some(MultiCopySpec { options, on_report: Arc::new(on_report) }))
+}
+
+fn fails_without_quorum(resource: &Resource) -> bool {
+    resource.options.on_no_quorum == OnNoData::IoError
+}
+
+/// Gives a running multi-copy resource the peers of `wanted`, with their options and addresses.
+///
+/// It fails while a peer that has left still uses a new peer's node id, so the caller should retry.
+pub(in crate::daemon) async fn apply_peers(running: &RunningResource, wanted: &Resource) -> Result<(), RequestError> {
+    wanted.check_multi_copy().map_err(|message| RequestError::Unsupported { message })?;
+    let parts = extended_settings(wanted, [0; 32])?.peers.into_iter().zip(digests(wanted)?).zip(connections(wanted)?);
+    let peers: Vec<_> =
+        parts.map(|((settings, digests), addresses)| PeerSpec { settings, digests, addresses }).collect();
+    running.set_peers(&peers, fails_without_quorum(wanted)).await?;
+    running.on_peers_accepted(&wanted.peers);
+    Ok(())
+}

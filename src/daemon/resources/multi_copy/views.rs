@@ -1,0 +1,68 @@
+//! Forwards the cluster manager's grant views to a running resource.
+//!
+//! One task per resource is the only sender, so the views arrive in order. It starts with the current view, which can be
+//! older than the resource's thread.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::daemon::node::Node;
+use crate::daemon::resources::running::RunningResource;
+use crate::engine::CopyRequest;
+use crate::io::task::spawn;
+use crate::model::copies::GrantView;
+
+/// The delay before a view is sent again to a full mailbox.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// Starts the task for a resource that the manager has just started. It ends with the resource or the manager.
+pub(in crate::daemon) fn forward_views(node: &Node, running: &Arc<RunningResource>, alive: watch::Receiver<()>) {
+    let is_managed = running.is_multi_copy() && node.has_grants(running.name()).is_some();
+    if let Some(manager) = node.copy_manager.get().upgrade().filter(|_| is_managed) {
+        spawn(forward(manager.grant_views(), Arc::downgrade(running), node.name().to_owned(), alive));
+    }
+}
+
+/// `alive` closes when the resource's thread ends.
+async fn forward(
+    mut views: watch::Receiver<BTreeMap<String, GrantView>>,
+    resource: Weak<RunningResource>,
+    own: String,
+    mut alive: watch::Receiver<()>,
+) {
+    let (mut sent, mut lacked_quorum) = (None, false);
+    while let Some(running) = resource.upgrade().filter(|running| !running.is_finished()) {
+        let view = views.borrow_and_update().get(running.name()).filter(|view| sent != Some(view.number)).cloned();
+        if let Some(view) = view {
+            let (number, lacks_quorum) = (view.number, view.lacks_quorum && view.holder.as_ref() == Some(&own));
+            if running.request_copies(CopyRequest::View(Box::new(view))).is_err() {
+                drop(running);
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            }
+            sent = Some(number);
+            if !std::mem::replace(&mut lacked_quorum, lacks_quorum) && lacks_quorum {
+                on_quorum_lost(&running);
+            }
+        }
+        drop(running);
+        let changed = tokio::select! {
+            changed = views.changed() => changed,
+            changed = alive.changed() => changed,
+        };
+        if changed.is_err() {
+            return;
+        }
+    }
+}
+
+fn on_quorum_lost(running: &RunningResource) {
+    tracing::warn!(resource = running.name(), "too few copies are reachable, so no write is acknowledged");
+    if let Some(command) = running.resource().handlers.remove("quorum-lost") {
+        // A resource that has ended runs no handlers.
+        let _ = running.request_copies(CopyRequest::QuorumLost(command));
+    }
+}

@@ -1,0 +1,547 @@
+//! The control side's async interface to one running resource. Dropping a command's future tells the resource to
+//! abandon the command.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{oneshot, watch};
+
+use crate::config::{OptionOverride, Peer, Resource};
+use crate::control::checkpoint::CheckpointStatus;
+use crate::control::copies::CopyStatus;
+use crate::control::refusal::StateRefusal;
+use crate::control::split_brain::SplitBrainReport;
+use crate::control::status::ResourceStatus;
+use crate::control::vitals::Vitals;
+use crate::engine::shared_port::ExportSource;
+use crate::engine::specification::Extensions;
+use crate::engine::{
+    CopyRequest, EngineError, PeerAddresses, PeerSpec, ReplyCallback, ResourceHandle, ResourceSpec, SnapshotRequest,
+};
+use crate::io::task::spawn_blocking;
+use crate::model::ids::{CheckpointId, CommandId};
+use crate::replica::digests::Digests;
+use crate::replica::event::{Command, Event};
+use crate::replica::refusal::{Code, Refusal};
+use crate::replica::{AutomaticOptions, DifferenceRequest, Differences};
+
+use super::{attach, node_ids};
+use crate::daemon::host::error::RequestError;
+
+/// The number of attempts for a command that is refused because of a transient state. With the pauses, they take four
+/// seconds.
+const ATTEMPTS_MAX: u32 = 20;
+/// The number of attempts if a volume is in use. A client may have just disconnected without being noticed yet.
+const IN_USE_ATTEMPTS_MAX: u32 = 3;
+/// How long to wait before the next try.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The polling interval for a thread's exit, which cannot be awaited.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A resource that is up.
+#[derive(Debug)]
+pub(in crate::daemon) struct RunningResource {
+    handle: ResourceHandle,
+    state_dir: Option<PathBuf>,
+    is_multi_copy: bool,
+    configured: Mutex<Configured>,
+    /// Whether a stop was requested, so that the thread's exit is expected.
+    is_stopping: AtomicBool,
+}
+
+/// The configuration of a running resource, which can change while it runs.
+#[derive(Debug)]
+struct Configured {
+    /// The configuration in effect.
+    used: Resource,
+    /// The configuration most recently sent to the replica. Its attach-time options take effect at the next attach.
+    sent: Resource,
+    /// Options that an operator has set since the last `adjust`.
+    overrides: Vec<OptionOverride>,
+}
+
+impl RunningResource {
+    /// Starts the resource's thread.
+    pub(in crate::daemon) async fn start(
+        spec: ResourceSpec,
+        extensions: Extensions,
+        resource: Resource,
+    ) -> Result<Self, RequestError> {
+        let (name, state_dir) = (resource.name.clone(), spec.state_dir.clone());
+        let is_multi_copy = extensions.multi_copy.is_some();
+        let spawned = spawn_blocking(move || ResourceHandle::spawn_extended(spec, extensions)).await;
+        let handle = spawned.map_err(|_| EngineError::NotRunning)??;
+        tracing::info!(resource = %name, "up");
+        let configured = Mutex::new(Configured { sent: resource.clone(), used: resource, overrides: Vec::new() });
+        Ok(Self { handle, state_dir, is_multi_copy, configured, is_stopping: AtomicBool::new(false) })
+    }
+
+    /// Records that the replica has accepted new options. Volumes in `attached` keep their attach-time options until
+    /// their next attach.
+    pub(in crate::daemon) fn on_options_accepted(&self, sent: Resource, attached: &[usize]) {
+        let mut configured = self.configured();
+        let before = std::mem::replace(&mut configured.used, sent.clone());
+        for &index in attached {
+            if let (Some(volume), Some(before)) = (configured.used.volumes.get_mut(index), before.volumes.get(index)) {
+                volume.options.al_extents = before.options.al_extents;
+            }
+        }
+        configured.sent = sent;
+    }
+
+    /// Options that an operator has set since the last `adjust`.
+    pub(in crate::daemon) fn overrides(&self) -> Vec<OptionOverride> {
+        self.configured().overrides.clone()
+    }
+
+    /// Replaces the operator's option overrides.
+    pub(in crate::daemon) fn set_overrides(&self, overrides: Vec<OptionOverride>) {
+        self.configured().overrides = overrides;
+    }
+
+    /// Records that a disk was attached, so the volume's most recently sent options are now in effect.
+    pub(in crate::daemon) fn on_attached(&self, index: usize) {
+        let mut configured = self.configured();
+        let Configured { used, sent, .. } = &mut *configured;
+        if let (Some(volume), Some(sent)) = (used.volumes.get_mut(index), sent.volumes.get(index)) {
+            volume.options = sent.options.clone();
+        }
+    }
+
+    /// Records a volume's configured size after a resize. 0 means as large as the disks allow.
+    pub(in crate::daemon) fn on_resized(&self, index: usize, size_sectors: u64) {
+        let mut configured = self.configured();
+        let Configured { used, sent, .. } = &mut *configured;
+        for volume in [used, sent].into_iter().filter_map(|resource| resource.volumes.get_mut(index)) {
+            volume.options.size_sectors = size_sectors;
+        }
+    }
+
+    fn configured(&self) -> MutexGuard<'_, Configured> {
+        // A panic cannot leave a half-assigned value behind.
+        self.configured.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The resource's name.
+    pub(in crate::daemon) fn name(&self) -> &str {
+        self.handle.name()
+    }
+
+    pub(in crate::daemon) fn io_backend(&self) -> crate::io::backend::Backend {
+        self.handle.io_backend()
+    }
+
+    /// Returns the configuration in effect.
+    pub(in crate::daemon) fn resource(&self) -> Resource {
+        self.configured().used.clone()
+    }
+
+    /// Returns the index of volume `number`, or of all volumes if it is `None`.
+    pub(in crate::daemon) fn volumes(&self, number: Option<u16>) -> Result<Vec<usize>, RequestError> {
+        volumes(&self.configured().used, number)
+    }
+
+    /// Runs a command on the replica, and retries while it is refused because of a transient state.
+    pub(in crate::daemon) async fn command(&self, command: Command) -> Result<(), RequestError> {
+        self.retry(|reply| self.handle.command(command.clone(), reply)).await
+    }
+
+    /// Runs an `Adjust` command on the replica like [`Self::command`], with the digests that its settings cannot name.
+    pub(in crate::daemon) async fn adjust(&self, command: Command, digests: Vec<Digests>) -> Result<(), RequestError> {
+        self.retry(|reply| self.handle.adjust(command.clone(), digests.clone(), reply)).await
+    }
+
+    /// Runs a `Resize` command on the replica like [`Self::command`]. With `force` it may cut off the volume's
+    /// contents.
+    pub(in crate::daemon) async fn resize(&self, command: Command, force: bool) -> Result<(), RequestError> {
+        if !force {
+            return self.command(command).await;
+        }
+        self.retry(|reply| self.handle.forced_command(command.clone(), reply)).await
+    }
+
+    /// Sends a command again while its refusal is transient.
+    async fn retry(&self, send: impl Fn(ReplyCallback) -> Result<CommandId, EngineError>) -> Result<(), RequestError> {
+        let mut attempts = 1;
+        loop {
+            let outcome = self.command_once(&send).await;
+            let Err(RequestError::Refused(Refusal { code: Code::State(code), .. })) = &outcome else { return outcome };
+            let attempts_max = match code {
+                StateRefusal::DeviceInUse => IN_USE_ATTEMPTS_MAX,
+                code if code.is_transient() => ATTEMPTS_MAX,
+                _ => 1,
+            };
+            if attempts >= attempts_max {
+                return outcome;
+            }
+            attempts += 1;
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn command_once(
+        &self,
+        send: impl FnOnce(ReplyCallback) -> Result<CommandId, EngineError>,
+    ) -> Result<(), RequestError> {
+        let (reply, outcome) = channel();
+        let id = send(reply).map_err(|error| self.unreachable(error))?;
+        self.outcome(id, outcome).await
+    }
+
+    /// Sends a command without retries, and returns a future for its result. The command is queued before this returns,
+    /// so later messages cannot overtake it.
+    pub(in crate::daemon) fn begin_command(
+        self: Arc<Self>,
+        command: Command,
+    ) -> impl Future<Output = Result<(), RequestError>> {
+        let (reply, outcome) = channel();
+        let id = self.handle.command(command, reply).map_err(|error| self.unreachable(error));
+        async move { self.outcome(id?, outcome).await }
+    }
+
+    /// Sends an event from the cluster manager to the replica.
+    pub(in crate::daemon) fn send_event(&self, event: Event) -> Result<(), RequestError> {
+        self.handle.tell(event).map_err(|error| self.unreachable(error))
+    }
+
+    /// Sets the addresses and socket options for future peer connections.
+    pub(in crate::daemon) async fn set_peer_addresses(&self, peers: Vec<PeerAddresses>) -> Result<(), RequestError> {
+        let (reply, outcome) = channel();
+        self.handle.tune(peers, reply).map_err(|error| self.unreachable(error))?;
+        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
+    }
+
+    /// Opens, locks and attaches a volume's backing store.
+    pub(in crate::daemon) async fn attach(&self, volume: usize) -> Result<(), RequestError> {
+        self.attach_with(volume, false).await
+    }
+
+    /// As [`Self::attach`]; with `force` the disk's owner label is not checked.
+    pub(in crate::daemon) async fn attach_with(&self, volume: usize, force: bool) -> Result<(), RequestError> {
+        let (reply, outcome) = channel();
+        let id = self.handle.attach_with(volume, force, reply).map_err(|error| self.unreachable(error))?;
+        match self.outcome(id, outcome).await {
+            Err(RequestError::Refused(refusal)) => {
+                return Err(RequestError::Refused(self.explain_attach(volume, refusal).await));
+            }
+            outcome => outcome?,
+        }
+        self.on_attached(volume);
+        if let Some(state_dir) = self.state_dir.clone() {
+            let resource = self.resource();
+            let (minor, id) = (resource.volumes[volume].minor, resource.me.node_id);
+            let _ = spawn_blocking(move || node_ids::record(&state_dir, minor, id)).await;
+        }
+        attach::wait_for_handshake(self, volume).await
+    }
+
+    /// Replaces the advice to create metadata if the disk has only grown.
+    async fn explain_attach(&self, volume: usize, refusal: Refusal) -> Refusal {
+        let has_no_metadata = refusal.next.as_ref().is_some_and(|next| next.starts_with("create-md"));
+        let Some(state_dir) = self.state_dir.as_ref().filter(|_| has_no_metadata) else { return refusal };
+        let Some(grown) = attach::grown_disk(self.name(), &self.resource().volumes[volume], state_dir).await else {
+            return refusal;
+        };
+        // A resource that has ended has no status to correct.
+        let _ = self.handle.set_disk_reason(volume, grown.sentence.clone());
+        grown
+    }
+
+    /// Sets the options that the replica may choose by itself.
+    pub(in crate::daemon) fn set_automatic_options(&self, automatic: AutomaticOptions) -> Result<(), RequestError> {
+        self.handle.set_automatic_options(automatic).map_err(|error| self.unreachable(error))
+    }
+
+    /// Serves or closes a ublk device.
+    pub(in crate::daemon) fn send_ublk(&self, message: crate::engine::UblkMessage) -> Result<(), RequestError> {
+        self.handle.send_ublk(message).map_err(|error| self.unreachable(error))
+    }
+
+    /// How the shared NBD port reaches it.
+    pub(in crate::daemon) fn export_source(&self) -> ExportSource {
+        self.handle.export_source()
+    }
+
+    async fn outcome(
+        &self,
+        id: CommandId,
+        outcome: oneshot::Receiver<Result<(), Refusal>>,
+    ) -> Result<(), RequestError> {
+        let mut cancel_guard = CancelOnDrop { handle: &self.handle, id: Some(id) };
+        let result = outcome.await;
+        cancel_guard.id = None;
+        result.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
+    }
+
+    /// Converts an engine error. If the thread has exited, the result says whether that was requested (`NotUp`) or not
+    /// (`Ended`).
+    fn unreachable(&self, error: EngineError) -> RequestError {
+        match error {
+            EngineError::NotRunning if self.is_stopping() => RequestError::NotUp { name: self.name().to_owned() },
+            EngineError::NotRunning => RequestError::ThreadExited { name: self.name().to_owned() },
+            error => RequestError::Engine(error),
+        }
+    }
+
+    /// Returns the resource's status.
+    pub(in crate::daemon) async fn status(&self) -> Result<ResourceStatus, RequestError> {
+        let (sender, receiver) = oneshot::channel();
+        let requested = self.handle.status(Box::new(move |status| drop(sender.send(status))));
+        requested.map_err(|error| self.unreachable(error))?;
+        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+    }
+
+    /// What is notable about the attached stores, of one volume or all. Empty if the resource has ended.
+    pub(in crate::daemon) async fn store_notes(&self, number: Option<u16>) -> Vec<crate::engine::StoreNote> {
+        let (sender, receiver) = oneshot::channel();
+        // A thread that has ended drops the sender.
+        let _ = self.handle.store_notes(Box::new(move |notes| drop(sender.send(notes))));
+        let mut notes = receiver.await.unwrap_or_default();
+        notes.retain(|note| number.is_none_or(|number| number == note.volume));
+        notes
+    }
+
+    /// Requests the resource's status and vitals for monitoring. Unlike with [`Self::status`], the request is already
+    /// sent when this returns, so that many resources reply at once.
+    pub(in crate::daemon) fn vitals(&self) -> oneshot::Receiver<(ResourceStatus, Vitals)> {
+        let (sender, receiver) = oneshot::channel();
+        // A thread that has ended drops the sender.
+        let _ = self.handle.vitals(Box::new(move |status, vitals| drop(sender.send((status, vitals)))));
+        receiver
+    }
+
+    /// How long client requests have been waiting without any completion.
+    pub(in crate::daemon) fn request_stall(&self) -> std::time::Duration {
+        self.handle.request_stall()
+    }
+
+    /// Sends a request that concerns the next daemon, and returns its reply.
+    pub(in crate::daemon) async fn request_resume<T: Send + 'static>(
+        &self,
+        request: fn(Box<dyn FnOnce(T) + Send>) -> crate::engine::ResumeRequest,
+    ) -> Result<T, RequestError> {
+        let (sender, receiver) = oneshot::channel();
+        let requested = self.handle.request_resume(request(Box::new(move |reply| drop(sender.send(reply)))));
+        requested.map_err(|error| self.unreachable(error))?;
+        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+    }
+
+    /// The id of this node's unbroken period as Primary, under which local block devices may be served.
+    pub(in crate::daemon) async fn promotion_id(&self) -> Option<u64> {
+        self.request_resume(crate::engine::ResumeRequest::PromotionId).await.ok()?
+    }
+
+    /// Returns the split-brain report, with at most `ranges_max` ranges per volume.
+    pub(in crate::daemon) async fn split_brain(&self, ranges_max: usize) -> Result<SplitBrainReport, RequestError> {
+        let (sender, receiver) = oneshot::channel();
+        let requested = self.handle.split_brain(ranges_max, Box::new(move |report| drop(sender.send(report))));
+        requested.map_err(|error| self.unreachable(error))?;
+        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+    }
+
+    /// Waits for a volume's verify, or inspects or repairs what it found.
+    pub(in crate::daemon) async fn request_difference(
+        &self,
+        volume: usize,
+        request: DifferenceRequest,
+    ) -> Result<(), RequestError> {
+        let (reply, outcome) = channel();
+        let id = self.handle.request_difference(volume, request, reply).map_err(|error| self.unreachable(error))?;
+        self.outcome(id, outcome).await
+    }
+
+    /// The differences of each volume, with at most so many ranges.
+    pub(in crate::daemon) async fn differences(
+        &self,
+        ranges_max: usize,
+    ) -> Result<Vec<Option<Differences>>, RequestError> {
+        let (sender, receiver) = oneshot::channel();
+        let requested = self.handle.differences(ranges_max, Box::new(move |all| drop(sender.send(all))));
+        requested.map_err(|error| self.unreachable(error))?;
+        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+    }
+
+    /// Follows the size of the differences in bytes. The channel closes when the resource's thread ends.
+    pub(in crate::daemon) fn watch_differences(&self) -> watch::Receiver<u64> {
+        let (sender, receiver) = watch::channel(0);
+        let _ = self.handle.watch_differences(Box::new(move |bytes| _ = sender.send(bytes)));
+        receiver
+    }
+
+    /// Signals each change of a volume's size. The channel closes when the resource's thread ends.
+    pub(in crate::daemon) fn watch_sizes(&self) -> watch::Receiver<()> {
+        let (sender, receiver) = watch::channel(());
+        let _ = self.handle.watch_sizes(Box::new(move || _ = sender.send(())));
+        receiver
+    }
+
+    /// Has `notify` called after each change of a disk, the connection or a size.
+    pub(in crate::daemon) fn observe(&self, notify: crate::engine::ObserverCallback) {
+        // A thread that has ended has no changes.
+        let _ = self.handle.observe(notify);
+    }
+
+    /// Starts exporting a volume's undo snapshot if `show` is set, and otherwise stops the export.
+    pub(in crate::daemon) async fn undo(&self, volume: usize, show: bool) -> Result<(), RequestError> {
+        let (reply, outcome) = channel();
+        self.handle.undo(volume, show, reply).map_err(|error| self.unreachable(error))?;
+        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
+    }
+
+    /// Makes a checkpoint and exports its images.
+    pub(in crate::daemon) async fn make_checkpoint(
+        &self,
+        id: CheckpointId,
+        since: Option<CheckpointId>,
+    ) -> Result<(), RequestError> {
+        let (reply, outcome) = channel();
+        self.handle.make_checkpoint(id, since, reply).map_err(|error| self.unreachable(error))?;
+        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
+    }
+
+    pub(in crate::daemon) async fn checkpoints(&self) -> Result<Vec<CheckpointStatus>, RequestError> {
+        let (sender, receiver) = oneshot::channel();
+        self.handle
+            .checkpoints(Box::new(move |all| drop(sender.send(all))))
+            .map_err(|error| self.unreachable(error))?;
+        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+    }
+
+    pub(in crate::daemon) fn release_images(&self, id: CheckpointId) -> Result<(), RequestError> {
+        self.handle.release_images(id).map_err(|error| self.unreachable(error))
+    }
+
+    /// Queues a request about snapshots. If the thread exits first, the request's callbacks are dropped.
+    pub(in crate::daemon) fn request_snapshot(&self, request: SnapshotRequest) -> Result<(), RequestError> {
+        self.handle.request_snapshot(request).map_err(|error| self.unreachable(error))
+    }
+
+    /// Disconnects the clients, demotes, disconnects from the peer, detaches and stops the thread.
+    pub(in crate::daemon) async fn stop_gracefully(&self) -> Result<(), RequestError> {
+        self.is_stopping.store(true, Ordering::SeqCst);
+        let (reply, outcome) = channel();
+        self.handle.stop_gracefully(reply)?;
+        // No reply means that another request has already stopped the thread.
+        if let Ok(Err(refusal)) = outcome.await {
+            self.is_stopping.store(false, Ordering::SeqCst);
+            return Err(RequestError::Refused(refusal));
+        }
+        self.wait_for_exit().await;
+        Ok(())
+    }
+
+    /// Stops the thread immediately, without demoting or detaching first.
+    pub(in crate::daemon) async fn stop_now(&self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+        if self.handle.stop_now().is_ok() {
+            self.wait_for_exit().await;
+        }
+    }
+
+    /// Whether the thread has exited, for any reason.
+    pub(in crate::daemon) fn is_finished(&self) -> bool {
+        self.handle.is_finished()
+    }
+
+    pub(in crate::daemon) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::SeqCst)
+    }
+
+    /// Whether the thread has exited without a stop request.
+    pub(in crate::daemon) fn has_died(&self) -> bool {
+        self.is_finished() && !self.is_stopping()
+    }
+
+    /// Makes the thread panic, as a violated invariant would.
+    #[cfg(test)]
+    pub(in crate::daemon) fn panic(&self) {
+        self.handle.status(Box::new(|_| panic!("panic requested by a test"))).expect("the thread runs");
+        while !self.is_finished() {
+            std::thread::yield_now();
+        }
+    }
+
+    async fn wait_for_exit(&self) {
+        while !self.handle.is_finished() {
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// The interface of a multi-copy resource.
+impl RunningResource {
+    /// Whether the resource was started under the multi-copy rules.
+    pub(in crate::daemon) fn is_multi_copy(&self) -> bool {
+        self.is_multi_copy
+    }
+
+    /// Queues a request. If the thread exits first, the request's callback is dropped.
+    pub(in crate::daemon) fn request_copies(&self, request: CopyRequest) -> Result<CommandId, RequestError> {
+        self.handle.request_copies(request).map_err(|error| self.unreachable(error))
+    }
+
+    /// Returns the state of the copies, or `None` for a two-copy resource.
+    pub(in crate::daemon) async fn copy_status(&self) -> Result<Option<CopyStatus>, RequestError> {
+        if !self.is_multi_copy {
+            return Ok(None);
+        }
+        let (sender, receiver) = oneshot::channel();
+        self.request_copies(CopyRequest::Status(Box::new(move |status| drop(sender.send(status)))))?;
+        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+    }
+
+    /// Adds new peers, gives the others their options, and sets `on-no-quorum`.
+    pub(in crate::daemon) async fn set_peers(
+        &self,
+        peers: &[PeerSpec],
+        fails_without_quorum: bool,
+    ) -> Result<(), RequestError> {
+        let request = |callback| CopyRequest::SetPeers { peers: peers.to_vec(), fails_without_quorum, callback };
+        self.retry(|reply| self.handle.request_copies(request(reply))).await
+    }
+
+    /// Records that the replica has accepted these peers.
+    pub(in crate::daemon) fn on_peers_accepted(&self, peers: &[Peer]) {
+        let mut configured = self.configured();
+        (configured.used.peers, configured.sent.peers) = (peers.to_vec(), peers.to_vec());
+    }
+
+    /// Overwrites the blocks of a volume that the last verify has found to be outvoted.
+    pub(in crate::daemon) async fn repair(&self, volume: usize) -> Result<(), RequestError> {
+        self.command_once(|callback| self.handle.request_copies(CopyRequest::Repair { volume, callback })).await
+    }
+}
+
+/// Returns the index of volume `number`, or of all volumes if it is `None`. An unknown number is an error, so that a
+/// request for one volume never applies to the others.
+pub(in crate::daemon) fn volumes(resource: &Resource, number: Option<u16>) -> Result<Vec<usize>, RequestError> {
+    let matches = |candidate: u16| number.is_none_or(|number| number == candidate);
+    let all = resource.volumes.iter().enumerate();
+    let found: Vec<usize> = all.filter(|(_, volume)| matches(volume.number.0)).map(|(index, _)| index).collect();
+    let Some(number) = number.filter(|_| found.is_empty()) else { return Ok(found) };
+    let existing: Vec<String> = resource.volumes.iter().map(|volume| volume.number.to_string()).collect();
+    let message = format!("{} has no volume {number}; it has {}", resource.name, existing.join(", "));
+    Err(RequestError::Unknown { message })
+}
+
+/// Returns a reply callback, and the receiver on which its result arrives.
+fn channel() -> (ReplyCallback, oneshot::Receiver<Result<(), Refusal>>) {
+    let (sender, receiver) = oneshot::channel();
+    (Box::new(move |result| drop(sender.send(result))), receiver)
+}
+
+/// A guard that tells the replica to abandon a command if it is dropped before the reply.
+struct CancelOnDrop<'a> {
+    handle: &'a ResourceHandle,
+    id: Option<CommandId>,
+}
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(id) = self.id.take() {
+            let _ = self.handle.give_up(id);
+        }
+    }
+}

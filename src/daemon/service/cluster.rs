@@ -1,0 +1,414 @@
+//! Handles cluster commands from the CLI.
+//!
+//! Membership commands are handled here, because they may run on a node that has no manager yet. All others go to the
+//! manager.
+//!
+//! Elsewhere: the manager's decisions (`cluster`), its actions on replicas (`manager_bridge`), and its start and stop
+//! (`member`).
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::cluster::commands;
+use crate::cluster::commands::{AdminOperation, MembershipCommand, ParsedCommand};
+use crate::cluster::configuration::Configuration;
+use crate::cluster::report::timeline::StorageKind;
+use crate::cluster::state::MemberKind;
+use crate::cluster::storage::RESTORE_NOTE;
+use crate::control::{Request, Response};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::member::{self, cluster_error, directory, start_supervised, stop_permanently};
+use crate::daemon::member::{manager_bridge, member_address, promote_alone};
+use crate::daemon::monitoring::storage_status;
+use crate::daemon::node::Node;
+use crate::io::interfaces;
+use crate::manager::joining::{self, JoinError, JoinToken, NewMember};
+use crate::manager::{AdminError, Manager, Progress};
+use crate::model::state::DiskState;
+
+/// The default port for connections between members.
+const PORT: u16 = 7780;
+
+/// The timeout for a volume to come up after it was just added to the manager. `POLL_INTERVAL` is the polling interval.
+const VOLUME_UP_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// An unassigned address (TEST-NET-1), used to find the source address of the default route.
+const ROUTE_PROBE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), PORT);
+
+/// The commands that set a new cluster's initial configuration. The results are visible in the configuration, and can
+/// be changed.
+const INITIAL_COMMANDS: &[&str] =
+    &["property set stonith-enabled=false no-quorum-policy=stop", "resource defaults resource-stickiness=1"];
+
+/// Handles the `cluster` verb: runs membership commands here, and passes the others to the manager.
+pub(in crate::daemon) async fn perform(
+    node: &Arc<Node>,
+    request: &Request,
+    out: &Arc<ReplySink>,
+) -> Result<(), RequestError> {
+    let arguments = &request.options.words;
+    if let [word, json] = arguments.as_slice()
+        && word == crate::cluster::catalog::STORAGE_COMMAND
+    {
+        return super::storage_commands::perform(node, json, out).await;
+    }
+    if let [word, command @ ..] = arguments.as_slice()
+        && word == crate::control::PREVIEW_COMMAND
+    {
+        crate::daemon::monitoring::health::preview(node, command, out).await;
+        return Ok(());
+    }
+    if let [note, resource, outcome, detail] = arguments.as_slice()
+        && note == RESTORE_NOTE
+    {
+        let kind = if outcome == "done" { StorageKind::Restored } else { StorageKind::RestoreFailed };
+        node.storage_reports.add(kind, node.require(resource)?.name(), node.name(), detail);
+        return Ok(());
+    }
+    if let [word, resource] = arguments.as_slice()
+        && word == crate::control::identity::COMMAND
+    {
+        return crate::daemon::resources::checkpoints::send_identity(node, resource, out).await;
+    }
+    let to_request_error = |error: AdminError| from_admin_error(&error, arguments);
+    let is_membership = arguments.first().is_some_and(|argument| argument == "cluster");
+    let operation = if is_membership { Some(commands::read(&Configuration::default(), arguments)) } else { None };
+    let text = match operation.transpose().map_err(|error| to_request_error(error.into()))? {
+        Some(ParsedCommand::Wish(AdminOperation::Membership(membership))) => {
+            change_members(node, membership, arguments).await?
+        }
+        _ => {
+            let (manager, by) = (manager(node).await?, format!("root@{}", node.name()));
+            let out = Arc::clone(out);
+            let progress: Progress = Arc::new(move |words| out.set_waiting_for(words));
+            manager.perform(arguments, &by, &progress).await.map_err(to_request_error)?
+        }
+    };
+    if !text.is_empty() {
+        out.send(Response::Text(text)).await;
+    }
+    if arguments == &["config", "lint"] {
+        // Add the hazards that can only be found by inspecting this node's disks and the pools.
+        let mut hazards = member::store_hazards(node);
+        if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog().version > 0) {
+            hazards.extend(crate::daemon::storage::pools::hazards(&manager, |_, _| true).await);
+        }
+        for hazard in hazards {
+            out.send(Response::Text(hazard.to_string())).await;
+        }
+    }
+    Ok(())
+}
+
+/// Answers a query that a resource agent made through an emulated tool. The query and the reply are JSON.
+pub(in crate::daemon) async fn reply_to_tool(
+    node: &Arc<Node>,
+    request: &Request,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
+    let [encoded] = &request.options.words[..] else {
+        return Err(RequestError::Unknown { message: "a tool request must have exactly one argument".into() });
+    };
+    let reply = match (serde_json::from_str(encoded), serde_json::from_str(encoded)) {
+        (Ok(request), _) => manager(node).await?.answer_tool(request).await,
+        (_, Ok(query)) => manager(node).await?.answer_query(query).await,
+        (Err(error), Err(_)) => {
+            return Err(RequestError::Unknown { message: format!("invalid tool request: {error}") });
+        }
+    };
+    out.send(Response::Text(serde_json::to_string(&reply).expect("replies have only string keys"))).await;
+    Ok(())
+}
+
+/// Returns the cluster status text that precedes the volumes in `status`, or `None` if this node is not in a cluster.
+pub(in crate::daemon) async fn status_text(node: &Node, is_full: bool) -> Option<String> {
+    let manager = node.manager.read().await.clone();
+    match manager {
+        Some(manager) => Some(storage_status::status_text(&manager, is_full).await),
+        None => member::is_member(node).then(|| format!("Health: NO QUORUM\n{}", no_manager_message(node))),
+    }
+}
+
+/// Returns one section of the cluster status: `nodes`, `resources`, or a service. Returns `None` if `argument` matches
+/// nothing.
+pub(in crate::daemon) async fn status_section(node: &Node, argument: &str) -> Option<String> {
+    let manager = node.manager.read().await.clone()?;
+    Some(manager.status(&[argument.to_owned()])).filter(|status_section| !status_section.is_empty())
+}
+
+/// Explains the placement of a service. Returns `None` if there is no such service.
+pub(in crate::daemon) async fn why(node: &Node, service: &str) -> Option<String> {
+    let service = service.to_owned();
+    crate::daemon::monitoring::cluster_advice::run_blocking(node, move |manager| manager.why(&service)).await?
+}
+
+/// Whether the cluster manager controls promotion of the resource, or is about to.
+pub(in crate::daemon) async fn is_managed(node: &Node, resource: Option<&str>) -> bool {
+    let Some(resource) = resource else { return false };
+    manager_bridge::has_grants(node, resource).await == Some(true)
+}
+
+/// Waits, with a timeout, until all disks of a resource are attached. The manager brings up a newly added volume
+/// asynchronously, and a command that follows immediately should not need a retry.
+pub(in crate::daemon) async fn wait_for_disks(node: &Node, resource: &str, out: &ReplySink) {
+    out.set_waiting_for(format!("the disks of {resource}"));
+    let attached = async {
+        loop {
+            let status = match node.find(resource) {
+                Some(running) => running.status().await.ok(),
+                None => None,
+            };
+            let is_attached = |disk: DiskState| disk > DiskState::Negotiating;
+            if status
+                .is_some_and(|status| status.volumes.iter().all(|volume| volume.client || is_attached(volume.disk)))
+            {
+                return;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    // Ignore a timeout: the command that follows reports the problem more precisely.
+    let _ = tokio::time::timeout(VOLUME_UP_TIMEOUT, attached).await;
+}
+
+/// Tells the manager that the operator has declared the local data authoritative. The other copies are discarded.
+pub(in crate::daemon) async fn force(node: &Node, resource: &str) -> Result<(), RequestError> {
+    manager(node).await?.force(resource).await.map_err(|error| from_admin_error(&error, &[]))
+}
+
+pub(in crate::daemon) async fn manager(node: &Node) -> Result<Arc<Manager>, RequestError> {
+    let manager = node.manager.read().await.clone();
+    manager.ok_or_else(|| match member::is_member(node) {
+        true => cluster_error(no_manager_message(node)),
+        false => RequestError::Cluster {
+            message: "this node is not in a cluster; create one here, or join one".into(),
+            is_usage: false,
+            next: Some("cluster init NAME".into()),
+        },
+    })
+}
+
+/// Returns the message that explains why this member's manager is not running.
+fn no_manager_message(node: &Node) -> String {
+    let unknown = "the manager of this node is not running, or is waiting to rejoin the cluster; see the daemon's log";
+    promote_alone::warning(node).or_else(|| node.recovery.store_error()).unwrap_or_else(|| unknown.to_owned())
+}
+
+async fn change_members(
+    node: &Arc<Node>,
+    wanted: MembershipCommand,
+    arguments: &[String],
+) -> Result<String, RequestError> {
+    let to_request_error = |error: AdminError| from_admin_error(&error, arguments);
+    match wanted {
+        MembershipCommand::Found { name, addresses, is_tight } => {
+            create_cluster(node, &name, &addresses, is_tight).await
+        }
+        MembershipCommand::Join { token, is_arbiter, addresses } => {
+            let kind = if is_arbiter || node.arguments().arbiter { MemberKind::Arbiter } else { MemberKind::Node };
+            join(node, token.as_deref().unwrap_or_default(), kind, &addresses).await
+        }
+        MembershipCommand::Invite { node: name } => manager(node).await?.invite(name).map_err(to_request_error),
+        MembershipCommand::Leave { node: name, is_forced } => {
+            let manager = manager(node).await?;
+            let notes = super::storage_commands::check_departure(&manager.consensus().latest(), &name, is_forced)?;
+            let text = manager.dismiss(&name, is_forced).await.map_err(to_request_error)?;
+            Ok([vec![text], notes].concat().join("\n"))
+        }
+        MembershipCommand::Status { is_json } => {
+            let manager = manager(node).await?;
+            let health = crate::daemon::monitoring::health::current(&manager).await;
+            Ok(match is_json {
+                true => manager.status_json_with(health).await,
+                false => {
+                    let members = manager.overview().await.members_and_work();
+                    format!("{}\n\n{members}", manager.status_report_with(false, &health).await)
+                }
+            })
+        }
+        MembershipCommand::Promote { resource, lost } => promote_alone::promote(node, &resource, &lost).await,
+        MembershipCommand::Resume => promote_alone::resume(node).await,
+        MembershipCommand::Destroy { name, is_forced } => destroy(node, &name, is_forced).await,
+    }
+}
+
+async fn create_cluster(
+    node: &Arc<Node>,
+    name: &str,
+    addresses: &[String],
+    is_tight: bool,
+) -> Result<String, RequestError> {
+    if node.arguments().arbiter {
+        return Err(cluster_error(
+            "an arbiter cannot create a cluster; create it on a node, then run `shimai cluster join` here".into(),
+        ));
+    }
+    let mut founder = new_member(node, MemberKind::Node, addresses, ROUTE_PROBE_ADDRESS)?;
+    if founder.addresses.is_empty() {
+        let only = member_address::only_reachable(interfaces::addresses().unwrap_or_default())?;
+        founder.addresses.extend(only.map(|address| SocketAddr::new(address, PORT)));
+    }
+    let dir = directory(node);
+    member::prepare(node, &founder.addresses, is_tight)?;
+    joining::create_cluster(&dir, name, &founder)
+        .map_err(|error| from_join_error(&error, node, "cluster init NAME"))?;
+    start_supervised(node).await?;
+    let (manager, no_progress): (_, Progress) = (manager(node).await?, Arc::new(|_| {}));
+    for message in INITIAL_COMMANDS {
+        let words: Vec<String> = message.split(' ').map(str::to_owned).collect();
+        manager.perform(&words, "shimai", &no_progress).await.map_err(|error| from_admin_error(&error, &words))?;
+    }
+    let NewMember { node, addresses, .. } = founder;
+    Ok(format!(
+        "{node} is the first member of cluster {name}, and is reached at {}\nto add a member, create a token with \
+         `shimai cluster token`",
+        format_addresses(&addresses)
+    ))
+}
+
+async fn join(node: &Arc<Node>, token: &str, kind: MemberKind, addresses: &[String]) -> Result<String, RequestError> {
+    let token: JoinToken = token.parse().map_err(|error| RequestError::Cluster {
+        message: format!("{error}. Create one with `shimai cluster token` on a member, and pass it on standard input"),
+        is_usage: true,
+        next: Some("cluster join < FILE".into()),
+    })?;
+    let destination = token.addresses().first().copied().unwrap_or(ROUTE_PROBE_ADDRESS);
+    let new_member = new_member(node, kind, addresses, destination)?;
+    let dir = directory(node);
+    member::prepare(node, &new_member.addresses, token.is_tight())?;
+    joining::join(&dir, &token, &new_member).await.map_err(|error| from_join_error(&error, node, "cluster join"))?;
+    start_supervised(node).await?;
+    if !manager(node).await?.wait_until_admitted().await {
+        let message = format!(
+            "{} is a member, but is not online yet; check that the other members can connect to {}",
+            new_member.node,
+            format_addresses(&new_member.addresses)
+        );
+        return Err(RequestError::Cluster { message, is_usage: false, next: Some("cluster status".into()) });
+    }
+    let kind = if kind == MemberKind::Arbiter { "an arbiter" } else { "a member" };
+    Ok(format!("{} is now {kind}, and is reached at {}", new_member.node, format_addresses(&new_member.addresses)))
+}
+
+/// Handles `cluster destroy`: stops the manager and deletes this node's cluster state.
+async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String, RequestError> {
+    let refuse = |message: String, next: Option<&str>| {
+        Err(RequestError::Cluster { message, is_usage: false, next: next.map(str::to_owned) })
+    };
+    let dir = directory(node);
+    if !dir.exists() {
+        return refuse("this node is not in a cluster".into(), None);
+    }
+    let current = node.manager.read().await.clone();
+    match &current {
+        Some(manager) => {
+            let state = manager.consensus().state().borrow().clone();
+            let own = manager.consensus().node();
+            if state.name != name {
+                return refuse(format!("this node belongs to cluster {:?}, not {name:?}", state.name), None);
+            }
+            let others: Vec<&str> = state.members.keys().map(String::as_str).filter(|other| *other != own).collect();
+            if state.members.contains_key(own) && !others.is_empty() && !is_forced {
+                let message = format!(
+                    "{} still count the vote of {own}; run `shimai cluster leave {own}` there first. If that was \
+                     done, or they are permanently gone, add --force",
+                    others.join(", ")
+                );
+                return refuse(message, None);
+            }
+            let running = manager.running_on(own);
+            if !running.is_empty() && !is_forced {
+                let next = format!("node standby {own}");
+                return refuse(format!("{} is running on this node", running.join(", ")), Some(&next));
+            }
+        }
+        None if !is_forced => {
+            return refuse(
+                "the manager is not running, so the services on this node are unknown; use --force to continue anyway"
+                    .into(),
+                None,
+            );
+        }
+        None => {}
+    }
+    if let Some(manager) = &current {
+        manager.stand_down().await;
+    }
+    drop(current);
+    if let Err(error) = stop_permanently(node).await {
+        let remedy = "the manager has stopped, so stop the volume's clients and unmount it by hand";
+        return refuse(format!("{error}; {remedy}"), Some(&format!("cluster destroy --force --confirm {name}")));
+    }
+    std::fs::remove_dir_all(&dir)
+        .map_err(|source| RequestError::System { action: format!("remove {}", dir.display()), source })?;
+    Ok("this node has left the cluster; its volumes are down, and their data is unchanged".to_owned())
+}
+
+fn new_member(
+    node: &Node,
+    kind: MemberKind,
+    arguments: &[String],
+    destination: SocketAddr,
+) -> Result<NewMember, RequestError> {
+    let address = |text: &String| {
+        let address = text.parse().or_else(|_| text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, PORT)));
+        address.map_err(|_| RequestError::Cluster {
+            message: format!("invalid address {text:?}: expected a form such as 10.0.0.1 or 10.0.0.1:{PORT}"),
+            is_usage: true,
+            next: None,
+        })
+    };
+    let mut addresses = arguments.iter().map(address).collect::<Result<Vec<_>, _>>()?;
+    if addresses.is_empty() {
+        addresses.extend(replication_address(node).or_else(|| address_towards(destination)));
+    }
+    Ok(NewMember { node: node.name().to_owned(), kind, addresses })
+}
+
+/// Returns this node's replication IP address from the configuration, with the default cluster port.
+fn replication_address(node: &Node) -> Option<SocketAddr> {
+    let config = node.config(None).ok()?;
+    let names = config.resources().iter().map(|resource| resource.name.clone()).collect::<Vec<_>>();
+    names.iter().find_map(|name| {
+        let resource = config.resolve(name, node.name()).ok()?;
+        let peer = resource.peers.first()?;
+        Some(SocketAddr::new(peer.my_address.ip()?, PORT))
+    })
+}
+
+/// Returns the source address that this machine would use to reach `destination`, with the default cluster port. No packet is
+/// sent.
+fn address_towards(destination: SocketAddr) -> Option<SocketAddr> {
+    let any = if destination.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let socket = UdpSocket::bind(any).ok()?;
+    socket.connect(destination).ok()?;
+    let address = socket.local_addr().ok()?.ip();
+    (!address.is_loopback()).then(|| SocketAddr::new(address, PORT))
+}
+
+fn format_addresses(addresses: &[SocketAddr]) -> String {
+    addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
+}
+
+fn from_admin_error(error: &AdminError, arguments: &[String]) -> RequestError {
+    RequestError::Cluster { message: error.to_string(), is_usage: error.is_usage(), next: error.next(arguments) }
+}
+
+fn from_join_error(error: &JoinError, node: &Node, arguments: &str) -> RequestError {
+    let next = match error {
+        JoinError::Member { .. } => Some("cluster status".to_owned()),
+        JoinError::NoAddress(_) => Some(format!("{arguments} --address IP")),
+        // Only the text of a refusal reaches the joining node.
+        JoinError::Refused(why) if why.contains("create a token for that name") => {
+            Some(format!("cluster token {}    (on a member, if this machine replaces that node)", node.name()))
+        }
+        JoinError::Refused(_) => {
+            Some("cluster token    (on a member; a token is valid for ten minutes and for one node)".to_owned())
+        }
+        JoinError::Unreachable(_) | JoinError::Identity(_) | JoinError::Store(_) => None,
+    };
+    RequestError::Cluster { message: error.to_string(), is_usage: false, next }
+}

@@ -1,0 +1,5 @@
+//! Handles management requests, whichever transport has delivered them.
+
+pub(super) mod cluster;
+pub(super) mod query;
+pub(super) mod storage_commands;

@@ -1,0 +1,371 @@
+//! What a command asks the nodes about a volume: whether they can take it, and how far they are.
+
+use std::fs;
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::ifaddrs::getifaddrs;
+use nix::sys::socket::SockaddrStorage;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+use crate::cluster::catalog::{self, CatalogError, NodeOffer, NodeOffers, PoolKind, Volume};
+use crate::cluster::state::{ClusterState, MemberKind};
+use crate::config::Resource;
+use crate::daemon::devices;
+use crate::daemon::host::member_calls;
+use crate::daemon::node::Node;
+use crate::daemon::storage::{pools, volumes};
+use crate::io::task::{boxed, spawn_blocking};
+use crate::manager::Manager;
+use crate::model::state::{ConnectionState, Role};
+
+pub(in crate::daemon) const STATUS_TOPIC: &str = "volume-status";
+pub(in crate::daemon) const HOST_TOPIC: &str = "volume-host";
+
+/// The timeout of a question for which the node reads files.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The timeout of a question about the status, which the node answers from memory.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The directories in which agents and `volumes` look for programs.
+const PROGRAM_DIRECTORIES: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+
+/// The capabilities that a virtual IP needs: `CAP_NET_ADMIN` and `CAP_NET_RAW`.
+const ADDRESS_CAPABILITIES: u64 = 1 << 12 | 1 << 13;
+
+/// `CAP_SYS_RESOURCE`, without which the kernel does not grow a mounted ext4 file system. Containers often lack it.
+const EXT4_GROWTH_CAPABILITY: u64 = 1 << 24;
+
+/// The state of a volume on one node, beyond what the log has.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::daemon) struct VolumeProbe {
+    /// Whether the node is the Primary.
+    pub(in crate::daemon) is_serving: bool,
+    /// The NBD URIs of the volume there.
+    pub(in crate::daemon) uris: Vec<String>,
+    /// The last error of a step that the node is retrying.
+    pub(in crate::daemon) problem: Option<String>,
+    /// The progress of a disk that the node is copying, or that a resync is filling.
+    pub(in crate::daemon) percent: Option<u8>,
+    /// Why a snapshot cannot be copied to the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::daemon) transfer_problem: Option<String>,
+    /// The progress of the snapshot that is being copied to the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::daemon) transfer_percent: Option<u8>,
+}
+
+/// Asks a node, which may be this one, for the state of a volume there.
+pub(in crate::daemon) async fn probe(
+    manager: &Manager,
+    node: &str,
+    volume: &str,
+) -> Result<VolumeProbe, member_calls::AskError> {
+    member_calls::ask(manager, node, STATUS_TOPIC, &volume, STATUS_TIMEOUT).await
+}
+
+pub(in crate::daemon) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
+    let mut probe = VolumeProbe {
+        problem: volumes::problem(node, name),
+        percent: volumes::percent(node, name),
+        transfer_problem: crate::daemon::storage::snapshots::transfer_problem(node, name),
+        transfer_percent: crate::daemon::storage::snapshots::transfer_percent(node, name),
+        ..VolumeProbe::default()
+    };
+    if let Some(running) = node.find(name)
+        && let Ok(status) = running.status().await
+    {
+        probe.is_serving = status.role == Role::Primary;
+        let links = status.peers.iter().flat_map(|peer| &peer.volumes);
+        let resync = links.filter(|it| it.replication == ConnectionState::SyncTarget).find_map(|it| it.sync.as_ref());
+        probe.percent = probe.percent.or(resync.map(|resync| resync.done_percent as u8));
+        probe.uris = status.volumes.into_iter().flat_map(|volume| volume.nbd).collect();
+    }
+    probe
+}
+
+/// What a new volume needs on a node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::daemon) struct Needs {
+    name: String,
+    /// The file system, if the volume is to be mounted.
+    fs: Option<String>,
+    directory: Option<String>,
+    vip: Option<String>,
+    /// The port of an existing volume, on which the node must be able to listen.
+    port: Option<u16>,
+    /// The IP address for that port. `None` means the member's own.
+    ip: Option<IpAddr>,
+}
+
+impl Needs {
+    pub(super) fn of(name: &str, volume: &Volume) -> Self {
+        Self {
+            name: name.into(),
+            fs: volume.mount.as_ref().map(|mount| mount.fs.clone()),
+            directory: volume.mount.as_ref().map(|mount| mount.directory.clone()),
+            vip: volume.vip.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// What an existing volume needs on a new host. A host in another site need not be on the network of the virtual IP.
+    pub(super) fn of_new_host(name: &str, volume: &Volume, address: Option<SocketAddr>, is_remote: bool) -> Self {
+        Self {
+            vip: volume.vip.clone().filter(|_| !is_remote),
+            port: Some(address.map_or(volume.port, |address| address.port())),
+            ip: address.map(|address| address.ip()),
+            ..Self::of(name, volume)
+        }
+    }
+}
+
+/// A node's reply to [`Needs`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::daemon) struct Host {
+    objection: Option<CatalogError>,
+    is_in_files: bool,
+    minors: Vec<u32>,
+    ports: Vec<u16>,
+    cannot_grow_ext4: bool,
+    /// Whether the mount point is not empty.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_files: bool,
+}
+
+/// Whether a node replies that a directory is not empty there.
+pub(super) async fn has_files_in(manager: &Manager, node: &str, directory: &str) -> bool {
+    let needs = Needs { directory: Some(directory.into()), ..Needs::default() };
+    member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await.is_ok_and(|host| host.has_files)
+}
+
+/// What decides between the file systems, for some nodes.
+#[derive(Debug, Default)]
+pub(super) struct FileSystemSupport {
+    /// The first node that cannot grow a mounted ext4 file system.
+    pub(super) without_ext4_growth: Option<String>,
+    /// Whether a node cannot create and mount XFS.
+    pub(super) lacks_xfs: bool,
+}
+
+/// Asks nodes about the file systems. One that does not reply is left to the checks that follow.
+pub(super) async fn file_system_support(manager: &Manager, nodes: &[&String]) -> FileSystemSupport {
+    let (needs, mut support) = (Needs { fs: Some("xfs".into()), ..Needs::default() }, FileSystemSupport::default());
+    for node in nodes {
+        if let Ok(host) = member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await {
+            support.lacks_xfs |= host.objection.is_some();
+            if host.cannot_grow_ext4 {
+                support.without_ext4_growth.get_or_insert_with(|| (*node).clone());
+            }
+        }
+    }
+    support
+}
+
+/// Asks all online nodes at once whether they can take a disk. `pool_on` names the pool for a node, or `None` if it gets no disk.
+pub(super) async fn offers(
+    manager: &Arc<Manager>,
+    state: &ClusterState,
+    needs: Option<&Needs>,
+    pool_on: impl Fn(&str) -> Option<String>,
+) -> NodeOffers {
+    let mut calls = JoinSet::new();
+    for (node, _) in
+        state.members.iter().filter(|(node, it)| it.kind == MemberKind::Node && catalog::is_online(state, node))
+    {
+        let pool = pool_on(node).filter(|pool| state.catalog().has_pool_on(pool, node));
+        let (manager, node, needs) = (Arc::clone(manager), node.clone(), needs.cloned());
+        calls.spawn(boxed(async move { (offer(&manager, &node, needs, pool).await, node) }));
+    }
+    calls.join_all().await.into_iter().map(|(offer, node)| (node, offer)).collect()
+}
+
+async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option<String>) -> NodeOffer {
+    let mut offer = NodeOffer::default();
+    if let Some(needs) = needs {
+        match member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await {
+            Ok(host) => {
+                (offer.objection, offer.is_in_files, offer.minors, offer.ports) =
+                    (host.objection, host.is_in_files, host.minors, host.ports)
+            }
+            Err(why) => offer.objection = Some(CatalogError::new(why.to_string()).next("node list")),
+        }
+    }
+    if let Some(pool) = pool.filter(|_| offer.objection.is_none()) {
+        match pools::usage_on(manager, node, &pool).await {
+            Ok(usage) => offer.usage = usage,
+            Err(why) => {
+                offer.objection =
+                    Some(CatalogError::new(format!("cannot use the pool {pool} on {node}: {why}")).next("pool list"))
+            }
+        }
+    }
+    offer
+}
+
+/// Inspects this node for a new volume.
+pub(in crate::daemon) async fn local_host(node: Arc<Node>, needs: Needs) -> Result<Host, String> {
+    let uses_fuse = if needs.fs.is_some() { devices::would_use_fuse(&node).await } else { Ok(false) };
+    spawn_blocking(move || inspect_host(&node, &needs, uses_fuse)).await.map_err(|error| error.to_string())
+}
+
+fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, String>) -> Host {
+    let mut host =
+        Host { objection: objection(node.name(), needs, uses_fuse).map(CatalogError::new), ..Host::default() };
+    if let Some(directory) = &needs.directory
+        && let Some(hidden) = hidden_by(Path::new(directory), needed_directories(node))
+    {
+        let (name, hidden) = (node.name(), hidden.display());
+        let message =
+            format!("cannot mount a volume on {directory}: that would hide {hidden}, which shimaid on {name} needs");
+        host.objection = Some(CatalogError::usage(message));
+    }
+    host.objection = host.objection.or_else(|| port_objection(node, needs));
+    host.cannot_grow_ext4 = effective_capabilities() & EXT4_GROWTH_CAPABILITY == 0;
+    host.has_files = needs.directory.as_ref().is_some_and(|it| super::warnings::has_files(Path::new(it)));
+    let own = volumes::defined_names(node);
+    let running = node.names().into_iter().filter(|name| own.binary_search(name).is_err());
+    let mut resources: Vec<Resource> = running.filter_map(|name| Some(node.find(&name)?.resource())).collect();
+    // Files with errors define nothing that could start.
+    if let Ok(config) = node.config(None) {
+        resources.extend(config.resources().iter().filter_map(|it| config.resolve(&it.name, node.name()).ok()));
+    }
+    for resource in resources {
+        host.is_in_files |= resource.name == needs.name;
+        host.minors.extend(resource.volumes.iter().map(|volume| volume.minor));
+        host.ports.extend(resource.peers.iter().map(|peer| peer.my_address.port));
+    }
+    for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
+        host.ports.extend(listening_ports(&fs::read_to_string(table).unwrap_or_default()));
+    }
+    host
+}
+
+/// Why this node could not listen for the peers of an existing volume.
+fn port_objection(node: &Node, needs: &Needs) -> Option<CatalogError> {
+    let (state, own, name) = (node.try_manager()?.consensus().latest(), node.name(), &needs.name);
+    let ip = needs.ip.or_else(|| Some(state.members.get(own)?.addresses.first()?.ip()))?;
+    let address = SocketAddr::new(ip, needs.port.filter(|_| node.find(name).is_none())?);
+    let error = TcpListener::bind(address).err()?;
+    let error = CatalogError::new(format!("{own} cannot listen at {address} for the peers of {name}: {error}"));
+    Some(error.next("help volume add-copy    (--address chooses another address or port of that node)"))
+}
+
+/// The directories with this node's cluster log, sockets and disks.
+fn needed_directories(node: &Node) -> Vec<PathBuf> {
+    let mut needed = Vec::from(["cluster", "volumes", "pools/default"].map(|name| node.state_dir().join(name)));
+    needed.push(node.run_dir().to_owned());
+    let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return needed };
+    for (_, pool) in state.catalog().pools.iter().filter(|(name, _)| state.catalog().has_pool_on(name, node.name())) {
+        if let PoolKind::Directory { path } = &pool.kind {
+            needed.push(path.into());
+        }
+    }
+    needed
+}
+
+/// The first of `needed` that a file system at `mount_point` would hide, with or without symbolic links resolved.
+fn hidden_by(mount_point: &Path, needed: Vec<PathBuf>) -> Option<PathBuf> {
+    let resolve = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    needed.into_iter().find(|path| path.starts_with(mount_point) || resolve(path).starts_with(resolve(mount_point)))
+}
+
+/// Why this node could not mount the volume or hold its address. `uses_fuse` is the result of [`devices::would_use_fuse`].
+fn objection(node: &str, needs: &Needs, uses_fuse: Result<bool, String>) -> Option<String> {
+    if needs.vip.is_some() && effective_capabilities() & ADDRESS_CAPABILITIES != ADDRESS_CAPABILITIES {
+        return Some(format!(
+            "a virtual IP needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there"
+        ));
+    }
+    let address = needs.vip.as_ref().and_then(|vip| vip.split('/').next()?.parse().ok());
+    if let Some(address) = address.filter(|address| !is_on_a_network(*address)) {
+        return Some(format!("no interface of {node} is on the network of {address}"));
+    }
+    let existing =
+        needs.directory.as_ref().and_then(|directory| Path::new(directory).ancestors().find(|it| it.exists()));
+    if let Some(path) = existing.filter(|path| !path.is_dir()) {
+        return Some(format!("cannot mount on {node}: {} is not a directory", path.display()));
+    }
+    let file_system = match needs.fs.as_deref()? {
+        "xfs" => ("mkfs.xfs", "xfsprogs"),
+        _ => ("mkfs.ext4", "e2fsprogs"),
+    };
+    if !nix::unistd::geteuid().is_root() {
+        return Some(format!(
+            "mounting needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there"
+        ));
+    }
+    let is_installed =
+        |program: &str| PROGRAM_DIRECTORIES.iter().any(|directory| Path::new(directory).join(program).exists());
+    let programs = match uses_fuse {
+        Ok(true) => vec![("nbdfuse", "libnbd-bin"), ("losetup", "mount"), file_system],
+        Ok(false) => vec![file_system],
+        Err(why) => return Some(format!("cannot mount on {node}: {why}")),
+    };
+    let (program, package) = programs.into_iter().find(|(it, _)| !is_installed(it))?;
+    Some(format!("mounting needs {program}, which is not installed on {node}; install the package {package} there"))
+}
+
+/// Whether an interface has a network that contains the address. True if the kernel does not say.
+fn is_on_a_network(address: IpAddr) -> bool {
+    let bits = |socket: Option<SockaddrStorage>| match address {
+        IpAddr::V4(_) => Some(u128::from(socket?.as_sockaddr_in()?.ip().to_bits())),
+        IpAddr::V6(_) => Some(socket?.as_sockaddr_in6()?.ip().to_bits()),
+    };
+    let wanted = match address {
+        IpAddr::V4(address) => u128::from(address.to_bits()),
+        IpAddr::V6(address) => address.to_bits(),
+    };
+    let Ok(interfaces) = getifaddrs() else { return true };
+    interfaces.filter_map(|it| bits(it.address).zip(bits(it.netmask))).any(|(own, mask)| (own ^ wanted) & mask == 0)
+}
+
+fn effective_capabilities() -> u64 {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok()).unwrap_or(0)
+}
+
+/// The ports in the state LISTEN, from the text of `/proc/net/tcp`. Binding each port instead could make another program's bind fail.
+fn listening_ports(table: &str) -> Vec<u16> {
+    let port = |line: &str| match line.split_whitespace().take(4).collect::<Vec<_>>()[..] {
+        [_, local, _, "0A"] => u16::from_str_radix(local.rsplit(':').next()?, 16).ok(),
+        _ => None,
+    };
+    table.lines().filter_map(port).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_point_hides_the_directories_at_or_below_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let pool = dir.path().join("srv/pool");
+        fs::create_dir_all(&pool).unwrap();
+        std::os::unix::fs::symlink("srv", dir.path().join("link")).unwrap();
+        for (mount_point, hides) in
+            [("srv", true), ("srv/pool", true), ("link", true), ("srv/po", false), ("srv/pool/x", false)]
+        {
+            assert_eq!(hidden_by(&dir.path().join(mount_point), vec![pool.clone()]).is_some(), hides, "{mount_point}");
+        }
+    }
+
+    #[test]
+    fn port_is_taken_only_by_a_listener() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        assert!(
+            listening_ports(&fs::read_to_string("/proc/net/tcp").unwrap())
+                .contains(&listener.local_addr().unwrap().port())
+        );
+        let table = "sl local_address rem_address st\n0: 0100007F:4268 00000000:0000 0A 0\n1: 0100007F:4269 0100007F:1 01 0\n2: x:y z 0A\n3:";
+        assert_eq!(listening_ports(table), [17_000]);
+    }
+}

@@ -1,0 +1,274 @@
+//! Finds the users of a volume, for `volume show` and for the check that delete, rollback and restore share.
+//!
+//! Each host reports its processes, block devices and NBD connections. The log adds the cluster resources, and the clients that have
+//! lost their connection.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::probe::CALL_TIMEOUT;
+use crate::cluster::catalog::{self, CatalogError, Edit, MountState, VolumeClient};
+use crate::daemon::host::member_calls;
+use crate::daemon::node::Node;
+use crate::daemon::storage::volumes::clients;
+use crate::engine::ClientIdentity;
+use crate::io::task::{boxed, spawn};
+use crate::manager::agents::volume_users;
+use crate::manager::{Device, Manager};
+use crate::watch::storage_view::{UserKind, UserView};
+
+pub(in crate::daemon) const TOPIC: &str = "volume-users";
+
+/// How long the check waits for a client that has just disconnected to be gone.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a node waits for the log to have the latest arrivals and departures of clients.
+const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The largest number of users that a message names.
+const NAMED_MAX: usize = 8;
+
+/// A command that replaces or deletes the data of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Delete,
+    Rollback,
+    Restore,
+}
+
+/// What uses a volume on one node, apart from the cluster's own mount. Release 0.2.0 has only the first three fields.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::daemon) struct LocalUsers {
+    /// The processes, mounts and other devices on the volume's block devices.
+    processes: Vec<String>,
+    /// Whether the volume has a device from `attach-device`.
+    has_device: bool,
+    has_client: bool,
+    /// The description of each connected NBD client, and its record.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    clients: Vec<(String, VolumeClient)>,
+    /// The version of the catalog that has the node's latest client records.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    catalog_version: Option<u64>,
+}
+
+/// Finds the users on this node.
+pub(in crate::daemon) async fn local(node: &Arc<Node>, name: &str) -> Result<LocalUsers, CatalogError> {
+    let connected = clients::registry(node, name).map(|registry| registry.connected()).unwrap_or_default();
+    let mut users = LocalUsers { has_client: !connected.is_empty(), ..LocalUsers::default() };
+    users.clients = connected.iter().map(|it| (describe(node, it), clients::record_of(node, it))).collect();
+    let mut is_device_expected = false;
+    if let Some(manager) = node.try_manager() {
+        let (own, recorder) = (Arc::clone(node), Arc::clone(&manager));
+        // After a failure, a client that has left is still listed.
+        let _ = timeout(LOG_TIMEOUT, spawn(async move { clients::record(&own, &recorder).await })).await;
+        let state = manager.consensus().latest();
+        users.catalog_version = Some(state.catalog().version);
+        // The device for mkfs is the cluster's own.
+        let mount = state.catalog().volumes.get(name).and_then(|volume| volume.mount.as_ref());
+        if mount.is_some_and(|mount| mount.state == MountState::Unformatted) {
+            return Ok(users);
+        }
+        is_device_expected =
+            mount.is_some() || catalog::active_services(&state, name).iter().any(|(on, _)| on == node.name());
+    }
+    let run_dir = std::path::absolute(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned());
+    let found = volume_users(&run_dir, name).await.map_err(|error| CatalogError::new(error.to_string()))?;
+    users.processes = found.iter().map(ToString::to_string).collect();
+    users.has_device = node.find(name).is_some() && !Device::volumes(&run_dir, name).is_empty();
+    // Another program can open the export names that are meant for block devices.
+    users.has_client |= serves_device(node, name) && !is_device_expected && !users.has_device;
+    Ok(users)
+}
+
+fn serves_device(node: &Node, name: &str) -> bool {
+    clients::registry(node, name).is_some_and(|registry| registry.has_device())
+}
+
+fn describe(node: &Node, client: &ClientIdentity) -> String {
+    let Some(pid) = client.process.filter(|_| !client.is_recorded()) else {
+        return clients::record_of(node, client).to_string();
+    };
+    let program = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+    format!("{}[{pid}]", program.trim())
+}
+
+/// Lists the users of a volume on all its online hosts. For a resource from `.res` files, only this node is searched.
+pub(super) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserView> {
+    let manager = node.try_manager();
+    let replies = match manager.as_ref().filter(|it| it.consensus().latest().catalog().volumes.contains_key(name)) {
+        Some(manager) => ask_hosts(manager, name).await,
+        None => vec![(node.name().to_owned(), local(node, name).await)],
+    };
+    let (mut users, mut connected) = (Vec::new(), Vec::new());
+    for (host, reply) in replies {
+        let user = |kind, description| UserView { kind, node: Some(host.clone()), description };
+        let Ok(local) = reply.map_err(|error| users.push(user(UserKind::Unknown, error.message))) else { continue };
+        users.extend(local.processes.into_iter().map(|process| user(UserKind::Local, process)));
+        users.extend(local.has_device.then(|| user(UserKind::Device, "attach-device".into())));
+        users.extend((local.has_client && local.clients.is_empty()).then(|| user(UserKind::Client, "unknown".into())));
+        for (description, record) in local.clients {
+            users.push(user(UserKind::Client, description));
+            connected.push(record);
+        }
+    }
+    let Some(state) = manager.map(|manager| manager.consensus().latest()) else { return users };
+    for client in state.catalog().volumes.get(name).into_iter().flat_map(|volume| &volume.clients) {
+        if !connected.iter().any(|it| it.is_same(client)) {
+            users.push(UserView { kind: UserKind::DisconnectedClient, node: None, description: client.to_string() });
+        }
+    }
+    for (host, service) in catalog::active_services(&state, name) {
+        users.push(UserView { kind: UserKind::Resource, node: Some(host), description: service });
+    }
+    users.sort();
+    users
+}
+
+/// Asks all online hosts at once, and waits until this member has applied their client records.
+async fn ask_hosts(manager: &Arc<Manager>, name: &str) -> Vec<(String, Result<LocalUsers, CatalogError>)> {
+    let (state, mut calls) = (manager.consensus().latest(), JoinSet::new());
+    let Some(volume) = state.catalog().volumes.get(name) else { return Vec::new() };
+    for (host, _) in volume.hosts().filter(|(host, _)| catalog::is_online(&state, host)) {
+        let (manager, host, name) = (Arc::clone(manager), host.clone(), name.to_owned());
+        calls.spawn(boxed(async move {
+            let reply = member_calls::ask::<_, LocalUsers>(&manager, &host, TOPIC, &name, CALL_TIMEOUT).await;
+            (host, reply.map_err(|error| CatalogError::new(error.to_string())))
+        }));
+    }
+    let replies = calls.join_all().await;
+    let version = replies.iter().filter_map(|(_, reply)| reply.as_ref().ok()?.catalog_version).max().unwrap_or(0);
+    let mut states = manager.consensus().state();
+    let _ = timeout(LOG_TIMEOUT, async { states.wait_for(|it| it.catalog().version >= version).await.is_ok() }).await;
+    replies
+}
+
+/// Refuses `action` while the volume has users. If it `is_forced`, returns a warning about each of them instead.
+pub(super) async fn check(
+    node: &Arc<Node>,
+    name: &str,
+    action: Action,
+    is_forced: bool,
+) -> Result<Vec<String>, CatalogError> {
+    let deadline = Instant::now() + DISCONNECT_TIMEOUT;
+    loop {
+        let is_last = Instant::now() >= deadline;
+        let users = find(node, name).await;
+        // A restore stops nothing, so it would write below the device's page cache.
+        let has_device = action == Action::Restore
+            && (serves_device(node, name) || users.iter().any(|user| user.kind == UserKind::Device));
+        let result = if has_device { Err(device_refusal(name, &users)) } else { judge(name, users, action, is_forced) };
+        if result.is_ok() || is_last {
+            return result;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn judge(name: &str, mut users: Vec<UserView>, action: Action, is_forced: bool) -> Result<Vec<String>, CatalogError> {
+    // A rollback restarts the services that need the volume, whose processes cannot be distinguished from others on their node.
+    let is_service = |it: &&UserView| it.kind == UserKind::Resource && it.description != catalog::mount_service(name);
+    let restarted: Vec<_> = users.iter().filter(is_service).map(|user| user.node.clone()).collect();
+    users.retain(|user| match user.kind {
+        UserKind::Resource => false,
+        UserKind::Local => action != Action::Rollback || !restarted.contains(&user.node),
+        _ => true,
+    });
+    let clauses = clauses(name, &users);
+    if is_forced || clauses.is_empty() {
+        return Ok(clauses.iter().map(|clause| format!("WARNING: --force overrides this: {clause}")).collect());
+    }
+    let message = [clauses.join("; ").as_str(), "stop these users first, or add --force"].join("; ");
+    Err(CatalogError::new(message))
+}
+
+fn device_refusal(name: &str, users: &[UserView]) -> CatalogError {
+    let mut clauses = clauses(name, users);
+    clauses.push(format!("{name} cannot be restored while it is in use as a block device, even with --force"));
+    let services: Vec<&str> =
+        users.iter().filter(|user| user.kind == UserKind::Resource).map(|user| user.description.as_str()).collect();
+    let command = match services.is_empty() {
+        true => format!("detach-device {name}"),
+        false => format!("resource disable {} --wait", services.join(" ")),
+    };
+    clauses.push(format!("run `shimai {command}` first"));
+    CatalogError::new(clauses.join("; "))
+}
+
+/// One clause of a message for each user.
+fn clauses(name: &str, users: &[UserView]) -> Vec<String> {
+    let clause = |UserView { kind, node, description: user }: &UserView| {
+        let node = node.as_deref().unwrap_or_default();
+        match kind {
+            UserKind::Resource => format!("{name} is in use on {node} by the cluster resource {user}"),
+            UserKind::Local => format!("{name} is in use on {node} by {user}"),
+            UserKind::Device => {
+                format!("{name} is in use on {node} as a block device; run `shimai detach-device {name}` there first")
+            }
+            UserKind::Client => format!("{name} is in use on {node} by an NBD client ({user})"),
+            UserKind::DisconnectedClient => {
+                format!("{name} is in use by an NBD client ({user}) that has lost its connection and may reconnect")
+            }
+            UserKind::Unknown => format!("cannot ask {node} whether {name} is in use: {user}"),
+        }
+    };
+    let count = users.len();
+    let total = (count > NAMED_MAX).then(|| format!("{name} has {count} users in all"));
+    users.iter().take(NAMED_MAX).map(clause).chain(total).collect()
+}
+
+/// Runs the check of `restore`, which then writes as an NBD client. With `begins`, also gives a volume its new contents id.
+pub(super) async fn prepare_restore(
+    node: &Arc<Node>,
+    name: &str,
+    is_forced: bool,
+    begins: bool,
+) -> Result<Vec<String>, CatalogError> {
+    let warnings = check(node, name, Action::Restore, is_forced).await?;
+    let Some(manager) = node.try_manager() else { return Ok(warnings) };
+    let state = manager.consensus().latest();
+    let volume = state.catalog().volumes.get(name);
+    catalog::check_no_failed_stop(&state, name, &volume.cloned().unwrap_or_default())?;
+    if begins && volume.is_some() {
+        manager.update_catalog(|edit: &mut Edit<'_>| catalog::begin_restore(edit, name)).await?;
+        clients::apply_rules(node, &manager, Some(name));
+    }
+    Ok(warnings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn user(kind: UserKind, node: &str, description: &str) -> UserView {
+        UserView { kind, node: Some(node.into()), description: description.into() }
+    }
+
+    #[test]
+    fn rollback_accepts_processes_only_beside_a_service_that_it_restarts() {
+        for (kind, node, service, action, is_accepted) in [
+            (UserKind::Local, "a", "server", Action::Rollback, true),
+            (UserKind::Local, "b", "server", Action::Rollback, false),
+            (UserKind::Local, "a", "data-mount", Action::Rollback, false),
+            (UserKind::Local, "a", "server", Action::Restore, false),
+            (UserKind::Client, "a", "server", Action::Rollback, false),
+            (UserKind::Unknown, "a", "server", Action::Rollback, false),
+        ] {
+            let users = vec![user(kind, node, "x"), user(UserKind::Resource, "a", service)];
+            assert_eq!(judge("data", users.clone(), action, false).is_ok(), is_accepted, "{users:?}");
+            assert_eq!(judge("data", users, action, true).unwrap().is_empty(), is_accepted);
+        }
+    }
+
+    #[test]
+    fn reply_of_release_0_2_is_decoded() {
+        let json = r#"{"processes":["sh (7)"],"has_device":false,"has_client":true}"#;
+        assert_eq!(serde_json::to_string(&serde_json::from_str::<LocalUsers>(json).unwrap()).unwrap(), json);
+    }
+}

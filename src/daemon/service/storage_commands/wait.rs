@@ -1,0 +1,417 @@
+//! Waits for the nodes to carry out a committed operation, and reports the progress to the client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::probe::probe;
+use crate::cluster::catalog::{self, CatalogError, MountState, Operation, OperationKind, Source, Stage, Volume};
+use crate::cluster::effective;
+use crate::cluster::report::timeline::StorageKind;
+use crate::cluster::state::ClusterState;
+use crate::cluster::status::code;
+use crate::control::Response;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::node::Node;
+use crate::daemon::service::cluster;
+use crate::manager::Manager;
+
+/// How often the nodes are asked for their progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a command waits without quorum, or while a node retries a step that fails. It covers a few elections.
+const PROBLEM_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a command waits for the scheduler to start or stop something.
+const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long a command waits for the copies to be in sync. A new link needs less than a second.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long a command waits for old disks to be deleted, and how long if one had failed. Its pool may hang.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
+const FAILED_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The line for a node that has not deleted its old disks when a command ends.
+pub(super) fn pending_removal(state: &ClusterState, node: &str) -> String {
+    if catalog::is_online(state, node) {
+        format!("{node} is still deleting its disks; its pool may be slow or hung")
+    } else {
+        format!("{node} is offline, and deletes its disks when it returns")
+    }
+}
+
+/// What a command is still waiting for.
+struct Pending {
+    activity: String,
+    /// The nodes that have work to do.
+    nodes: Vec<String>,
+    /// Whether the time depends on the amount of data, so that it has no limit.
+    is_unbounded: bool,
+    /// Whether the work is the transfer of snapshots, whose progress and problems concern no other command.
+    is_transfer: bool,
+}
+
+/// `Ok(None)` means that the wait is over.
+type Check = Result<Option<Pending>, CatalogError>;
+
+fn pending<'a>(activity: String, nodes: impl IntoIterator<Item = &'a String>, is_unbounded: bool) -> Check {
+    Ok(Some(Pending { activity, nodes: nodes.into_iter().cloned().collect(), is_unbounded, is_transfer: false }))
+}
+
+/// Waits on behalf of one command on one volume.
+pub(super) struct Waiter<'a> {
+    pub(super) node: &'a Arc<Node>,
+    pub(super) out: &'a ReplySink,
+    pub(super) name: &'a str,
+    /// The state before the command. Failures that it has already are not the command's.
+    pub(super) before: Arc<ClusterState>,
+}
+
+impl Waiter<'_> {
+    /// Waits until an operation is committed. Fails with the reason if it was undone.
+    pub(super) async fn until_committed(
+        &self,
+        id: u64,
+        kind: &OperationKind,
+    ) -> Result<Arc<ClusterState>, RequestError> {
+        let name = self.name;
+        // The id of a new volume is that of its first operation.
+        let own_id =
+            self.before.catalog().volumes.get(name).filter(|_| *kind != OperationKind::Create).map_or(id, |it| it.id);
+        let undone = |reason: &str| {
+            CatalogError::new(format!("`shimai {}` was undone, and {name} is unchanged: {reason}", kind.command()))
+        };
+        self.until(|state| {
+            let Some(volume) = state.catalog().volumes.get(name).filter(|volume| volume.id == own_id) else {
+                return match kind {
+                    OperationKind::Delete { .. } => Ok(None),
+                    OperationKind::Create => Err(self.creation_failure(state)),
+                    _ => Err(self.deleted()),
+                };
+            };
+            if let Some(failure) = volume.failure.as_ref().filter(|failure| failure.operation == id) {
+                return Err(undone(&failure.reason).next(format!("volume show {name}")));
+            }
+            let Some(operation) = volume.operation.as_ref().filter(|operation| operation.id == id) else {
+                return Ok(None);
+            };
+            // A failed stop undoes an operation that replaces the data.
+            if operation.has_reached(Stage::Prepared) && !kind.replaces_data() {
+                self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote"))?;
+            }
+            operation_progress(name, operation)
+        })
+        .await
+    }
+
+    /// Waits until the volume has a Primary, its file system exists, and its mount and its address have started. With
+    /// `awaits_growth`, also until a mounted file system has grown.
+    pub(super) async fn until_served(&self, awaits_growth: bool) -> Result<Arc<ClusterState>, RequestError> {
+        let name = self.name;
+        self.until(|state| {
+            let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
+            self.check_failures(state, volume, |operation| matches!(operation, "start" | "promote"))?;
+            if let Some(failure) = volume.failure.as_ref().filter(|failure| failure.operation == volume.id) {
+                return Err(CatalogError::new(failure.reason.clone()).next(format!("volume show {name}")));
+            }
+            let services = enabled_services(state, name, volume);
+            let Some(own) = services.first() else { return Ok(None) };
+            let primary = catalog::holder(state, name).filter(|node| has_reached(state, node, own, "promote"));
+            let Some(primary) = primary.map(str::to_owned) else {
+                return pending(format!("starting {name}"), volume.copies.keys(), false);
+            };
+            let mount_state = volume.mount.as_ref().map(|mount| mount.state);
+            if volume.needs_resize {
+                // Each copy of a multi-copy volume first zeroes the added range, which on LVM means reading or writing it.
+                return pending(format!("resizing {name} on {primary}"), [&primary], volume.is_multi_copy);
+            }
+            if mount_state == Some(MountState::Unformatted) {
+                return pending(format!("creating the file system of {name} on {primary}"), [&primary], true);
+            }
+            if let Some(service) =
+                services.iter().skip(1).find(|service| !has_reached(state, &primary, service, "start"))
+            {
+                return pending(format!("starting {service}"), [&primary], false);
+            }
+            if awaits_growth
+                && mount_state == Some(MountState::NeedsGrow)
+                && services.contains(&catalog::mount_service(name))
+            {
+                return pending(format!("growing the file system of {name} on {primary}"), [&primary], true);
+            }
+            Ok(None)
+        })
+        .await
+    }
+
+    /// Waits a limited time until the online copies are in sync, so that the next command finds the volume redundant. The
+    /// copies on `resync_targets` are not waited for. Returns the other nodes whose copies are still not in sync.
+    pub(super) async fn until_in_sync(&self, resync_targets: &[String]) -> Vec<String> {
+        let name = self.name;
+        let lagging = |state: &ClusterState| -> Vec<String> {
+            let volume = state.catalog().volumes.get(name).filter(|_| catalog::holder(state, name).is_some());
+            let nodes = volume.into_iter().flat_map(|volume| volume.copies.keys());
+            let is_awaited = |node: &&String| {
+                !resync_targets.contains(node)
+                    && catalog::is_online(state, node)
+                    && !catalog::is_asynchronous(state, name, node)
+            };
+            nodes.filter(is_awaited).filter(|node| !catalog::is_in_sync(state, name, node)).cloned().collect()
+        };
+        let check = |state: &ClusterState| match lagging(state).is_empty() {
+            true => Ok(None),
+            false => pending(format!("syncing the copies of {name}"), [], false),
+        };
+        // The change itself has succeeded, whatever ends this wait.
+        let _ = timeout(SYNC_TIMEOUT, self.until(check)).await;
+        self.node.try_manager().map(|manager| lagging(&manager.consensus().latest())).unwrap_or_default()
+    }
+
+    /// Waits until a resync has filled a new copy, and a synchronous one is in the in-sync set.
+    pub(super) async fn until_filled(&self, node: &String) -> Result<Arc<ClusterState>, RequestError> {
+        let name = self.name;
+        self.until(|state| {
+            let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
+            if !volume.copies.contains_key(node) || catalog::is_leaving(state, name, node) {
+                return Err(CatalogError::new(format!("the copy of {name} on {node} was removed in the meantime")));
+            }
+            self.check_failures(state, volume, |operation| operation == "start")?;
+            let is_ready =
+                if catalog::is_asynchronous(state, name, node) { catalog::is_filled } else { catalog::is_in_sync };
+            match is_ready(state, name, node) {
+                true => Ok(None),
+                false => pending(format!("filling the copy of {name} on {node}"), [node], false),
+            }
+        })
+        .await
+    }
+
+    /// Waits until a new diskless host of the serving site has reached a copy, so that it can be promoted.
+    pub(super) async fn until_connected(&self, node: &String) -> Result<Arc<ClusterState>, RequestError> {
+        let name = self.name;
+        self.until(|state| {
+            let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
+            self.check_failures(state, volume, |operation| operation == "start")?;
+            let is_expected = volume.host(node).is_some() && !catalog::is_asynchronous(state, name, node);
+            let services = enabled_services(state, name, volume);
+            let Some(own) = services.first().filter(|_| is_expected) else { return Ok(None) };
+            // The host proposes the attribute before it reports its start.
+            let is_barred = state.attribute(node, &effective::diskless_attribute(name)).is_some();
+            match has_reached(state, node, own, "start") && !is_barred {
+                true => Ok(None),
+                false => pending(format!("connecting {node} to the copies of {name}"), [node], false),
+            }
+        })
+        .await
+    }
+
+    /// Waits until a host that is leaving has been removed.
+    pub(super) async fn until_host_is_removed(&self, node: &str) -> Result<Arc<ClusterState>, RequestError> {
+        let name = self.name;
+        self.until(|state| {
+            let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
+            self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote"))?;
+            let activity = match volume.host(node) {
+                None => return Ok(None),
+                Some(_) if catalog::holder(state, name) == Some(node) => format!("moving {name} away from {node}"),
+                Some(_) => format!("removing {node} from {name}"),
+            };
+            pending(activity, [], false)
+        })
+        .await
+    }
+
+    /// Waits until the copies have the snapshots of a removed host, as far as the online nodes can achieve that.
+    pub(super) async fn until_snapshots_have_left(&self, old: &str) -> Result<Arc<ClusterState>, RequestError> {
+        let name = self.name;
+        self.until(|state| {
+            let nodes = Vec::from_iter(catalog::nodes_moving_snapshots(state, name, old));
+            let activity = format!("moving the snapshots of {name} away from {old}");
+            Ok((!nodes.is_empty()).then_some(Pending { activity, nodes, is_unbounded: false, is_transfer: true }))
+        })
+        .await
+    }
+
+    /// Waits until the Primary and the whole in-sync set are in a site.
+    pub(super) async fn until_site_serves(&self, site: u8) -> Result<Arc<ClusterState>, RequestError> {
+        let name = self.name;
+        self.until(|state| {
+            let (volume, set) =
+                state.catalog().volumes.get(name).zip(catalog::copy_set(state, name)).ok_or_else(|| self.deleted())?;
+            if set.site != site {
+                return Err(CatalogError::new(format!("{name} was moved to another site in the meantime")));
+            }
+            self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote" | "promote"))?;
+            let is_there = |node: &str| set.site_of(node) == Some(site);
+            let is_settled = volume.copies.keys().all(|node| is_there(node) || !catalog::is_in_sync(state, name, node));
+            if is_settled && catalog::holder(state, name).is_some_and(is_there) {
+                return Ok(None);
+            }
+            pending(
+                format!("moving {name} to the other site"),
+                volume.copies.keys().filter(|node| is_there(node)),
+                false,
+            )
+        })
+        .await
+    }
+
+    /// Waits a limited time until the online nodes have deleted the volume's discarded disks.
+    pub(super) async fn until_disks_are_removed(&self) -> Result<Arc<ClusterState>, RequestError> {
+        let (name, start) = (self.name, Instant::now());
+        let is_awaited = |node: &str| {
+            let had_failed = catalog::has_lost_disk(&self.before, name, node);
+            start.elapsed() < if had_failed { FAILED_REMOVAL_TIMEOUT } else { REMOVAL_TIMEOUT }
+        };
+        self.until(|state| {
+            let tombstones = state.catalog().tombstones.values();
+            let mut nodes = tombstones
+                .filter(|it| it.disk.volume == name && catalog::is_online(state, &it.node) && is_awaited(&it.node))
+                .map(|it| &it.node)
+                .peekable();
+            if nodes.peek().is_some() {
+                pending(format!("removing the old disks of {name}"), nodes, true)
+            } else {
+                Ok(None)
+            }
+        })
+        .await
+    }
+
+    /// Calls `check` after each change of the state, and returns the state that ends the wait.
+    async fn until(&self, check: impl Fn(&ClusterState) -> Check) -> Result<Arc<ClusterState>, RequestError> {
+        let start = Instant::now();
+        let (mut activity, mut activity_since, mut healthy_at, mut report_at) =
+            (String::new(), start, start, start + PROGRESS_INTERVAL);
+        loop {
+            // Ask again each time, because the manager is replaced when this node rejoins.
+            let manager = cluster::manager(self.node).await?;
+            let mut states = manager.consensus().state();
+            let state = Arc::clone(&states.borrow_and_update());
+            let Some(pending) = check(&state)? else { return Ok(state) };
+            if activity != pending.activity {
+                (activity, activity_since) = (pending.activity.clone(), Instant::now());
+                self.out.set_waiting_for(activity.clone());
+            }
+            if Instant::now() >= report_at {
+                match self.report_progress(&manager, &pending).await {
+                    Ok(false) => healthy_at = Instant::now(),
+                    Ok(true) => (healthy_at, activity_since) = (Instant::now(), Instant::now()),
+                    Err(problem) if healthy_at.elapsed() >= PROBLEM_TIMEOUT => {
+                        return Err(self.unfinished(&problem).into());
+                    }
+                    Err(_) => {}
+                }
+                if !pending.is_unbounded && activity_since.elapsed() >= SCHEDULER_TIMEOUT {
+                    return Err(self.unfinished(&format!("no progress for two minutes: {activity}")).into());
+                }
+                report_at = Instant::now() + PROGRESS_INTERVAL;
+            }
+            drop(manager);
+            if let Ok(Err(_)) = timeout(report_at.saturating_duration_since(Instant::now()), states.changed()).await {
+                tokio::time::sleep_until(report_at).await;
+            }
+        }
+    }
+
+    /// Sends the progress of the slowest node to the client, and returns whether a node is copying data. The error is what
+    /// currently prevents progress.
+    async fn report_progress(&self, manager: &Manager, pending: &Pending) -> Result<bool, String> {
+        let mut problem = manager.current_state().is_none().then(|| "this node has no quorum".to_owned());
+        let mut percents = Vec::new();
+        for node in &pending.nodes {
+            if let Ok(probe) = probe(manager, node, self.name).await {
+                percents.extend(probe.percent.or(probe.transfer_percent.filter(|_| pending.is_transfer)));
+                let own = if pending.is_transfer { probe.transfer_problem } else { probe.problem };
+                problem = problem.or(own.map(|why| format!("{node}: {why}")));
+            }
+        }
+        let (sentence, percent) = (pending.activity.clone(), percents.into_iter().min().map(f64::from));
+        self.out.send(Response::Progress { sentence, percent, rate_bytes_per_s: None, seconds_left: None }).await;
+        problem.map_or(Ok(percent.is_some()), Err)
+    }
+
+    /// Fails if an operation of one of the volume's cluster resources has failed since the command began.
+    fn check_failures(
+        &self,
+        state: &ClusterState,
+        volume: &Volume,
+        matters: impl Fn(&str) -> bool,
+    ) -> Result<(), CatalogError> {
+        for (node, status) in state.status.nodes.iter().filter(|(_, status)| status.is_member) {
+            let known = self.before.status.nodes.get(node).map_or(&[][..], |status| &status.failures);
+            let mut new =
+                status.failures.iter().filter(|failure| matters(&failure.operation) && !known.contains(failure));
+            if let Some(failure) =
+                new.find(|failure| enabled_services(state, self.name, volume).contains(&failure.service))
+            {
+                let (operation, service) = (&failure.operation, &failure.service);
+                let reason = status.reasons.get(service).map_or("", String::as_str);
+                let message = format!("the change is saved, but {operation} of {service} failed on {node}: {reason}");
+                return Err(CatalogError::new(message).next(format!("why {service}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn unfinished(&self, why: &str) -> CatalogError {
+        let name = self.name;
+        CatalogError::new(format!("the change of {name} is saved and continues, but has not finished: {why}"))
+            .next(format!("why {name}"))
+    }
+
+    fn deleted(&self) -> CatalogError {
+        CatalogError::new(format!("the volume {} was deleted in the meantime", self.name))
+    }
+
+    /// An undone creation leaves no record, so only the timeline has the reason.
+    fn creation_failure(&self, state: &ClusterState) -> CatalogError {
+        let mut events = state.timeline.after(self.before.timeline.last());
+        match events.rfind(|event| event.storage() == Some((StorageKind::OperationUndone, self.name))) {
+            Some(event) => CatalogError::new(format!("cannot create {}: {}", self.name, event.detail)).next("timeline"),
+            None => self.deleted(),
+        }
+    }
+}
+
+fn operation_progress(name: &str, operation: &Operation) -> Check {
+    let at = |stage: Stage| operation.nodes.iter().filter(move |(_, it)| it.stage == stage).map(|(node, _)| node);
+    if operation.has_reached(Stage::Prepared) {
+        let activity = if operation.kind == OperationKind::Create {
+            format!("starting {name}")
+        } else {
+            format!("stopping {name}")
+        };
+        return pending(activity, at(Stage::Prepared), false);
+    }
+    let activity = match operation.nodes.values().any(|it| matches!(it.source, Source::Snapshot { .. })) {
+        true => format!("copying the snapshot to the new disks of {name}"),
+        false => format!("allocating the disks of {name}"),
+    };
+    pending(activity, at(Stage::Planned), true)
+}
+
+/// The volume's own primitives that are meant to run, starting with the volume itself. Empty if the volume is disabled.
+fn enabled_services(state: &ClusterState, name: &str, volume: &Volume) -> Vec<String> {
+    let Some(configuration) = state.configuration().filter(|it| !it.options.stops_all) else { return Vec::new() };
+    let is_enabled = |id: &String| {
+        !effective::primitives(configuration, id).is_empty() && effective::disabled(configuration, id).is_none()
+    };
+    let Some(own) = catalog::volume_service(configuration, name).filter(is_enabled) else { return Vec::new() };
+    let mount = volume.mount.as_ref().map(|_| catalog::mount_service(name));
+    let address = volume.vip.as_ref().map(|_| catalog::address_service(name));
+    [own].into_iter().chain(mount.into_iter().chain(address).filter(is_enabled)).collect()
+}
+
+/// Whether the last action on a service on a node was a successful `operation`, or a probe that found its result.
+pub(super) fn has_reached(state: &ClusterState, node: &str, service: &str, operation: &str) -> bool {
+    let history = state.status.nodes.get(node).filter(|it| it.is_member).and_then(|status| status.history.get(service));
+    let last = history.and_then(|records| records.iter().rfind(|record| record.interval.is_zero()));
+    let found = if operation == "promote" { code::PROMOTED } else { code::OK };
+    last.is_some_and(|last| {
+        last.is_answered && [(operation, code::OK), ("monitor", found)].contains(&(last.operation.as_str(), last.code))
+    })
+}

@@ -1,0 +1,249 @@
+//! Pools: the directories, volume groups and thin pools in which this node allocates the disks of volumes and snapshots.
+//!
+//! A disk is built under a partial name and renamed when its data and metadata are durable. Both names contain the
+//! disk's random id, which is in the cluster log before the disk exists. Every method can therefore be repeated after a
+//! crash.
+//!
+//! Invariants: building never writes to a finished disk. Removal deletes only the two names of the given disk, and
+//! reports a missing disk as removed only if the pool is reachable.
+//!
+//! Not here: which disks should exist. The catalog in the cluster log decides that.
+
+mod commands;
+mod copy;
+mod directory;
+mod lvm;
+mod lvm_report;
+mod responsiveness;
+mod risks;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use self::directory::DirectoryPool;
+use self::lvm::LvmPool;
+use crate::cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, PoolUsage, Snapshot};
+use crate::control::split_brain::size;
+use crate::engine::offline::INITIAL_STRIPING;
+use crate::metadata::layout::Striping;
+
+pub(in crate::daemon) use self::commands::{SetupRequest, TOPIC as SETUP_TOPIC, perform};
+pub(in crate::daemon) use self::responsiveness::{HungPool, PoolCalls, RESPONSE_TIMEOUT};
+pub(in crate::daemon) use self::risks::{hazards, warning_line};
+pub(in crate::daemon) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_usage, measure, usage_on};
+
+const MIB: u64 = 1 << 20;
+
+/// The storage of one pool on this node. All methods block, and their errors are whole sentences.
+#[derive(Clone, Debug)]
+pub(in crate::daemon) struct PoolStorage {
+    name: String,
+    state_dir: PathBuf,
+    /// All pools, including this one. Pools can share a file system, and a disk can be copied from another pool.
+    kinds: BTreeMap<String, PoolKind>,
+    /// The disks of snapshots. They are never written, so no space is set aside for them.
+    snapshots: BTreeSet<DiskId>,
+}
+
+/// The initial data of a new disk.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::daemon) enum Contents<'a> {
+    /// No data. The disk reads as zeroes if [`PoolUsage::reads_zeroes`] is set.
+    Blank,
+    /// No data, and in a directory no space either: the caller clones ranges of this disk of the same pool into it.
+    ForCloning(&'a Disk),
+    /// The first `bytes` of another disk, which may be in any pool or adopted.
+    CopyOf { disk: &'a Disk, bytes: u64 },
+}
+
+/// The implementation for a pool's kind.
+enum Backend<'a> {
+    Directory(DirectoryPool<'a>),
+    Lvm(LvmPool<'a>),
+}
+
+/// Evaluates the same expression for either kind of [`Backend`].
+macro_rules! on_backend {
+    ($backend:expr, $pool:ident => $call:expr) => {
+        match $backend {
+            Backend::Directory($pool) => $call,
+            Backend::Lvm($pool) => $call,
+        }
+    };
+}
+
+impl PoolStorage {
+    /// Looks up a pool in the catalog. It does not access the storage.
+    pub(in crate::daemon) fn open(state_dir: &Path, catalog: &Catalog, pool: &str) -> Result<Self, String> {
+        let kind = catalog.pool_kind(pool).ok_or_else(|| format!("there is no pool {pool}"))?;
+        Ok(Self::with_kind(state_dir, catalog, pool, kind))
+    }
+
+    /// Like [`PoolStorage::open`], for a pool that may not be in the catalog.
+    fn with_kind(state_dir: &Path, catalog: &Catalog, pool: &str, kind: PoolKind) -> Self {
+        let known = catalog.pools.iter().map(|(name, pool)| (name.clone(), pool.kind.clone()));
+        let kinds = known.chain([(DEFAULT_POOL.to_owned(), PoolKind::Default), (pool.to_owned(), kind)]).collect();
+        let snapshots = catalog.volumes.values().flat_map(|volume| volume.snapshots.values());
+        let snapshots = snapshots.flat_map(Snapshot::disks).map(|(_, disk)| disk.id).collect();
+        // Disk paths go into the cluster log, so they must not depend on the working directory.
+        let state_dir = std::path::absolute(state_dir).unwrap_or_else(|_| state_dir.to_owned());
+        Self { name: pool.to_owned(), state_dir, kinds, snapshots }
+    }
+
+    fn backend(&self) -> Result<Backend<'_>, String> {
+        self.backend_of(&self.name)
+    }
+
+    fn backend_of<'a>(&'a self, name: &'a str) -> Result<Backend<'a>, String> {
+        let directory = |path| Ok(Backend::Directory(DirectoryPool { storage: self, name, path }));
+        match self.kinds.get(name) {
+            Some(PoolKind::Default) => directory(directory::default_path(&self.state_dir)),
+            Some(PoolKind::Directory { path }) => directory(path.into()),
+            Some(PoolKind::Lvm { group }) => Ok(Backend::Lvm(LvmPool { name, group, thin_pool: None })),
+            Some(PoolKind::LvmThin { group, pool }) => Ok(Backend::Lvm(LvmPool { name, group, thin_pool: Some(pool) })),
+            Some(_) => Err(format!("pool {name} needs a newer version of shimai on this node")),
+            None => Err(format!("there is no pool {name}")),
+        }
+    }
+
+    /// Returns the backend, or an error if shimai did not create `disk` in this pool.
+    fn backend_owning(&self, disk: &Disk) -> Result<Backend<'_>, String> {
+        if disk.pool.as_ref() != Some(&self.name) {
+            return Err(format!(
+                "the disk {} was not created in pool {}, so it is left unchanged",
+                disk.path, self.name
+            ));
+        }
+        self.backend()
+    }
+
+    /// Prepares the pool for use on this node.
+    pub(in crate::daemon) fn set_up(&self) -> Result<(), String> {
+        match self.backend()? {
+            Backend::Directory(pool) => pool.set_up(),
+            Backend::Lvm(pool) => pool.usage().map(drop),
+        }
+    }
+
+    /// Measures the pool's size and free space.
+    pub(in crate::daemon) fn usage(&self) -> Result<PoolUsage, String> {
+        on_backend!(self.backend()?, pool => pool.usage())
+    }
+
+    /// Like [`PoolStorage::usage`], for monitoring. It leaves a thin pool inactive, because that may be under repair.
+    fn passive_usage(&self) -> Result<PoolUsage, String> {
+        match self.backend()? {
+            Backend::Directory(pool) => pool.usage(),
+            Backend::Lvm(pool) => pool.measure(false),
+        }
+    }
+
+    /// Whether the finished disk exists. Fails if the pool is unreachable.
+    pub(in crate::daemon) fn exists(&self, disk: &Disk) -> Result<bool, String> {
+        if disk.pool.is_none() {
+            return Path::new(&disk.path).try_exists().map_err(failed("read", Path::new(&disk.path)));
+        }
+        on_backend!(self.backend_owning(disk)?, pool => pool.exists(disk))
+    }
+
+    /// Builds a disk of at least `bytes`, and returns its path. If the finished disk exists, it stays unchanged.
+    ///
+    /// `progress` receives the number of bytes copied, and cancels the build by returning false. `prepare` receives the
+    /// path of the partial disk once that has its contents. A failed build frees the partial disk if it can.
+    pub(in crate::daemon) fn build(
+        &self,
+        disk: &Disk,
+        bytes: u64,
+        contents: Contents<'_>,
+        progress: &dyn Fn(u64) -> bool,
+        prepare: &mut dyn FnMut(&Path) -> Result<(), String>,
+    ) -> Result<String, String> {
+        let backend = self.backend_owning(disk)?;
+        if !self.exists(disk)? {
+            if let Contents::CopyOf { disk: source, .. } = contents {
+                self.activate(source)?;
+            }
+            on_backend!(&backend, pool => {
+                pool.remove(disk)?;
+                let built = pool.create_partial(disk, bytes, contents, progress).and_then(|path| prepare(&path));
+                // If this removal fails too, the disk's tombstone repeats it.
+                built.inspect_err(|_| drop(pool.remove(disk)))?;
+                pool.finish(disk)?;
+            });
+        }
+        on_backend!(&backend, pool => pool.finished_path(disk))
+    }
+
+    /// Takes an immediate snapshot of the disk `of`, and returns its path. The pool must have fast snapshots. Call
+    /// [`PoolStorage::activate`] before opening the snapshot. In a directory, writes to `of` can wait for seconds.
+    pub(in crate::daemon) fn snapshot(&self, of: &Disk, new: &Disk) -> Result<String, String> {
+        self.backend_owning(of)?;
+        on_backend!(self.backend_owning(new)?, pool => pool.snapshot(of, new))
+    }
+
+    /// Grows a disk to at least `bytes`.
+    pub(in crate::daemon) fn extend(&self, disk: &Disk, bytes: u64) -> Result<(), String> {
+        on_backend!(self.backend_owning(disk)?, pool => pool.extend(disk, bytes))
+    }
+
+    /// Prepares a disk in any pool for use: activates a logical volume, or restores the reservation of a file.
+    pub(in crate::daemon) fn activate(&self, disk: &Disk) -> Result<(), String> {
+        match disk.pool.as_deref().map(|pool| self.backend_of(pool)).transpose()? {
+            Some(Backend::Lvm(pool)) => pool.activate(disk),
+            Some(Backend::Directory(pool)) => {
+                if let Err(error) = pool.restore_reservation(disk) {
+                    tracing::warn!("cannot reserve the space of {}: {error}", disk.path);
+                }
+                Ok(())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Deletes a disk, whether finished or partial.
+    pub(in crate::daemon) fn remove(&self, disk: &Disk) -> Result<(), String> {
+        on_backend!(self.backend_owning(disk)?, pool => pool.remove(disk))
+    }
+}
+
+/// The size of a disk for `size` bytes of data: that and internal v09 metadata for four peers, rounded up to 1 MiB.
+pub(in crate::daemon) fn disk_bytes(size: u64) -> u64 {
+    with_metadata(size, INITIAL_STRIPING)
+}
+
+/// Like [`disk_bytes`], for an adopted disk with the activity log of `create-md`.
+pub(in crate::daemon) fn adopted_disk_bytes(size: u64) -> u64 {
+    with_metadata(size, Striping::default())
+}
+
+fn with_metadata(size: u64, log: Striping) -> u64 {
+    // Four bitmaps take 1/8192 of the whole disk, themselves included. 32 KiB are for the superblock and for rounding.
+    (size + size.div_ceil(8191) + u64::from(log.ring_blocks()) * 4096 + (32 << 10)).next_multiple_of(MIB)
+}
+
+/// The size to which a disk of `current` bytes is extended so that it has `wanted` bytes. `None` if it has them.
+///
+/// The metadata can move to the new end only if it does not overlap its old place, so a disk grows by at least that.
+fn extended_bytes(current: u64, wanted: u64) -> Option<u64> {
+    (current < wanted).then(|| wanted.max(current + (disk_bytes(wanted) - wanted)).next_multiple_of(MIB))
+}
+
+/// The volume's name as part of a disk's name, with a hyphen for each character that `is_allowed` rejects.
+fn volume_label(disk: &Disk, is_allowed: impl Fn(char) -> bool) -> String {
+    disk.volume.chars().take(32).map(|it| if it.is_ascii_alphanumeric() || is_allowed(it) { it } else { '-' }).collect()
+}
+
+fn check_room(pool: &str, free: u64, needed: u64) -> Result<(), String> {
+    if needed > free {
+        return Err(format!("pool {pool} has {} free, but {} are needed", size(free), size(needed)));
+    }
+    Ok(())
+}
+
+/// Returns a function that turns an I/O error into a sentence.
+fn failed<E: Into<std::io::Error>>(action: &str, path: &Path) -> impl Fn(E) -> String {
+    move |error| format!("cannot {action} {}: {}", path.display(), error.into())
+}

@@ -1,0 +1,249 @@
+//! Runs the scheduled snapshots, backups and verify runs of catalog volumes, and the `schedule` commands.
+//!
+//! A node first claims a run in the cluster log, and starts it when it sees its own claim there. So a claim whose
+//! outcome was unknown is still either run or void. `cluster::catalog` decides what is due, and where.
+
+mod snapshot_job;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use nix::unistd::{AccessFlags, access};
+use tokio::task::JoinSet;
+
+pub(in crate::daemon) use self::snapshot_job::yield_to_rollback;
+use crate::cluster::catalog::{self, CatalogError, JobKind, Schedule, ScheduleCommand, job_name};
+use crate::cluster::state::ClusterState;
+use crate::cluster::status::Timestamp;
+use crate::control::{Request, Response, Verb};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::member_calls;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::node::Node;
+use crate::daemon::resources::differences::{self, Subcommand};
+use crate::daemon::service::cluster;
+use crate::io::process::{self, Command, Exit};
+use crate::io::task::boxed;
+use crate::io::{clock, date};
+use crate::manager::Manager;
+
+/// The topic of the member call that checks a backup directory.
+pub(in crate::daemon) const TOPIC: &str = "backup-directory";
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// The longest sleep while a job is waiting, so that a step of the wall clock is noticed.
+const SLEEP_MAX: Duration = Duration::from_secs(60);
+/// The delay before a failed transaction is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The time after which a backup is killed, so that one that hangs does not block its schedule forever.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Runs a `schedule` command.
+pub(in crate::daemon) async fn perform(
+    node: &Arc<Node>,
+    command: ScheduleCommand,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
+    let manager = cluster::manager(node).await?;
+    let text = match command {
+        ScheduleCommand::Create { volume, job, every_seconds, keep, directory } => {
+            save(&manager, &volume, job, Some(every_seconds), keep, directory).await?
+        }
+        ScheduleCommand::Change { volume, job, keep, directory } => {
+            save(&manager, &volume, job, None, keep, directory).await?
+        }
+        ScheduleCommand::Delete { volume, job } => {
+            manager.update_catalog(|edit| catalog::delete_schedule(edit, &volume, job)).await?;
+            format!("deleted the {} schedule of {volume}", job_name(job))
+        }
+        _ => return Err(CatalogError::new("this daemon does not know that schedule command; upgrade it").into()),
+    };
+    out.send(Response::Text(text)).await;
+    Ok(())
+}
+
+/// Creates a schedule or changes the given settings, and returns the line to print.
+async fn save(
+    manager: &Manager,
+    volume: &str,
+    job: JobKind,
+    every_seconds: Option<u64>,
+    keep: Option<u32>,
+    directory: Option<String>,
+) -> Result<String, CatalogError> {
+    let changed = |state: &ClusterState| {
+        catalog::changed_schedule(state.catalog().volume(volume)?, job, every_seconds, keep, directory.clone())
+    };
+    let interval = changed(&manager.consensus().latest())?.every_seconds;
+    if let Some(directory) = &directory {
+        check_directory_on_copies(manager, volume, directory).await?;
+    }
+    let existed = manager.update_catalog(|edit| {
+        let schedule = changed(edit.state)?;
+        catalog::set_schedule(edit, volume, job, &schedule)
+    });
+    if existed.await? {
+        return Ok(format!("changed the {} schedule of {volume}", job_name(job)));
+    }
+    let first = date::date(clock::time_of_day().as_secs() + interval);
+    Ok(format!("created the {} schedule of {volume}; its first run is at {first}", job_name(job)))
+}
+
+/// Checks a backup directory on each online node with a copy, because any of them may run the backup.
+async fn check_directory_on_copies(manager: &Manager, volume: &str, directory: &str) -> Result<(), CatalogError> {
+    let state = manager.writable_state().await?;
+    let record = state.catalog().volume(volume)?;
+    if record.mount.as_ref().is_some_and(|mount| Path::new(directory).starts_with(&mount.directory)) {
+        return Err(CatalogError::usage(format!(
+            "{directory} is on {volume} itself; choose a directory on another disk"
+        )));
+    }
+    for node in record.copies.keys().filter(|node| catalog::is_online(&state, node)) {
+        let checked: Result<(), _> = member_calls::ask(manager, node, TOPIC, &directory, CALL_TIMEOUT).await;
+        checked.map_err(|why| CatalogError::new(format!("cannot schedule backups of {volume} on {node}: {why}")))?;
+    }
+    Ok(())
+}
+
+/// Fails unless `directory` exists and the daemon can write to it. It blocks.
+pub(in crate::daemon) fn check_directory(directory: &Path) -> Result<(), String> {
+    if !directory.is_dir() {
+        return Err(format!("{} is not an existing directory", directory.display()));
+    }
+    access(directory, AccessFlags::W_OK | AccessFlags::X_OK).map_err(|errno| match nix::unistd::geteuid().is_root() {
+        true => format!("cannot write {}: {}", directory.display(), std::io::Error::from(errno)),
+        false => format!(
+            "shimaid does not run as root and cannot write to {}; run `shimai run-as-root` on that node",
+            directory.display()
+        ),
+    })
+}
+
+/// Claims and runs the jobs that are due on this node, until the manager stops.
+pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
+    let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
+    let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::new());
+    loop {
+        states.mark_unchanged();
+        let Some(current) = manager.upgrade() else { return };
+        let mut sleep = None;
+        if let Some(state) = current.current_state() {
+            for (volume, job, schedule) in claimed_jobs(&state, current.consensus().node()) {
+                let key = (volume.clone(), job);
+                if !running.values().any(|other| *other == key) {
+                    let task = run_and_record(node.clone(), manager.clone(), volume, job, schedule);
+                    running.insert(tasks.spawn(boxed(task)).id(), key);
+                }
+            }
+            sleep = claim_next_job(&current, &state).await;
+        } else if current.consensus().latest().catalog().volumes.values().any(|it| !it.schedules.is_empty()) {
+            // The quorum can return without a change of the state.
+            sleep = Some(RETRY_DELAY);
+        }
+        drop(current);
+        tokio::select! {
+            changed = states.changed() => if changed.is_err() { return },
+            Some(ended) = tasks.join_next_with_id() => {
+                let id = ended.map_or_else(|error| error.id(), |(id, ())| id);
+                running.remove(&id);
+            }
+            () = tokio::time::sleep(sleep.unwrap_or_default()), if sleep.is_some() => {}
+        }
+    }
+}
+
+fn claimed_jobs(state: &ClusterState, node: &str) -> Vec<(String, JobKind, Schedule)> {
+    let mut jobs = Vec::new();
+    for (name, volume) in &state.catalog().volumes {
+        let claimed =
+            volume.schedules.iter().filter(|(_, schedule)| catalog::claimed_by(state, schedule) == Some(node));
+        jobs.extend(claimed.map(|(job, schedule)| (name.clone(), *job, schedule.clone())));
+    }
+    jobs
+}
+
+/// Claims the job that has been due longest. Returns the time after which to look again, or `None` if no job waits.
+async fn claim_next_job(manager: &Manager, state: &ClusterState) -> Option<Duration> {
+    let (node, now) = (manager.consensus().node(), clock::time_of_day());
+    let scheduled = state.catalog().volumes.iter().filter(|(_, volume)| !volume.schedules.is_empty());
+    let next = |name| Some((catalog::next_job(state, name, node, Timestamp(now.as_secs()))?.0, name));
+    let (due, volume) = scheduled.filter_map(|(name, _)| next(name.as_str())).min()?;
+    let remaining = Duration::from_secs(due.0).saturating_sub(now);
+    if !remaining.is_zero() {
+        return Some(remaining.min(SLEEP_MAX));
+    }
+    let claimed = manager.update_catalog(|edit| {
+        catalog::claim_job(edit, volume, node);
+        Ok(())
+    });
+    if let Err(error) = claimed.await {
+        tracing::warn!(resource = volume, "cannot start a scheduled job: {error}");
+    }
+    // A committed claim changes the state, which ends this delay.
+    Some(RETRY_DELAY)
+}
+
+/// Runs a claimed job, and records its result as soon as the cluster has quorum.
+async fn run_and_record(node: Weak<Node>, manager: Weak<Manager>, volume: String, job: JobKind, schedule: Schedule) {
+    let Some(node) = node.upgrade() else { return };
+    let result = match job {
+        JobKind::Snapshot => {
+            let start = schedule.last_start.unwrap_or_default();
+            snapshot_job::run(&node, &volume, start).await.map_err(|error| error.to_string())
+        }
+        JobKind::Backup => take_backup(&node, &volume, &schedule).await,
+        JobKind::Verify => verify(&node, &volume).await,
+        _ => Err("this daemon does not know that job; upgrade it".to_owned()),
+    };
+    if let Err(why) = &result {
+        tracing::warn!(resource = volume, "the scheduled {} failed: {why}", job_name(job));
+    }
+    while let Some(manager) = manager.upgrade() {
+        let runner = manager.consensus().node().to_owned();
+        let recorded = manager.update_catalog(|edit| {
+            catalog::finish_job(edit, &volume, job, &runner, &result);
+            Ok(())
+        });
+        if recorded.await.is_ok() {
+            return;
+        }
+        drop(manager);
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn verify(node: &Node, volume: &str) -> Result<String, String> {
+    let (request, out) = (Request::new(Verb::Verify, Some(volume)), ReplySink::discarding());
+    let verified = differences::perform(node, Subcommand::VerifyAndWait, &request, &out).await;
+    verified.map(|()| String::new()).map_err(|error| error.to_string())
+}
+
+/// Runs `shimai backup`, and returns its summary.
+async fn take_backup(node: &Node, volume: &str, schedule: &Schedule) -> Result<String, String> {
+    let directory = PathBuf::from(schedule.directory.clone().unwrap_or_default());
+    let beside_daemon = std::env::current_exe().ok().map(|daemon| daemon.with_file_name("shimai"));
+    let program = beside_daemon.filter(|program| program.is_file()).unwrap_or_else(|| "shimai".into());
+    let mut line: Vec<OsString> = vec![program.into(), "--run-dir".into(), node.run_dir().into(), "backup".into()];
+    line.extend(schedule.keep.map(|keep| OsString::from(format!("--keep={keep}"))));
+    line.extend(["--".into(), volume.into(), directory.clone().into_os_string()]);
+    // Without the locale variables, the messages are in English, as everything in the cluster log is.
+    let command = Command { clear_environment: true, ..Command::new(line, BACKUP_TIMEOUT) };
+    let (sender, finished) = tokio::sync::oneshot::channel();
+    // The runtime waits for its blocking tasks when the daemon exits, but not for a thread.
+    let thread = std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
+        // `backup` would create a missing directory, although its file system may only be unmounted.
+        let output = check_directory(&directory).and_then(|()| process::run(&command).map_err(|it| it.to_string()));
+        drop(sender.send(output));
+    });
+    thread.map_err(|error| format!("cannot start a thread for the backup: {error}"))?;
+    let output = finished.await.map_err(|_| RequestError::Interrupted.to_string())??;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().lines().collect::<Vec<_>>().join("; ");
+    match output.exit {
+        Exit::Code(0) => Ok(text(&output.output)),
+        Exit::Code(_) => Err(text(&output.errors)),
+        Exit::Signal(signal) => Err(format!("the backup was killed by signal {signal}")),
+        Exit::Deadline => Err("the backup did not finish within 7 days".to_owned()),
+    }
+}

@@ -1,0 +1,253 @@
+//! The Primary's part of a snapshot: makes all copies equal and still, and has each node capture its own.
+//!
+//! Invariant: a peer's part counts only if the peer had every write when the capture began and ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::{MANAGER_STOPPED, Question, RETRY_DELAY, TOPIC, commit, engine_reply, wait_for_state};
+use crate::cluster::catalog::{self, Capture, DiskId, Snapshot, SnapshotState};
+use crate::cluster::state::ClusterState;
+use crate::control::status::{PeerStatus, ResourceStatus};
+use crate::daemon::host::crash_point::crash_point;
+use crate::daemon::host::member_calls;
+use crate::daemon::node::Node;
+use crate::daemon::resources::running::RunningResource;
+use crate::engine::SnapshotRequest;
+use crate::io::task::boxed;
+use crate::manager::Manager;
+use crate::manager::agents::MountedFileSystem;
+use crate::model::state::{ConnectionState, DiskState, Role};
+
+/// The resource resumes writes by itself after this time.
+const PAUSE_LIMIT: Duration = Duration::from_secs(10);
+
+/// How long a node may take to capture its part. It is shorter than the pause, so that the other parts remain valid.
+const CAPTURE_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// How long a node may take to flush its disk or to allocate its part.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long a peer may take to confirm the writes that protocol A or B has already acknowledged.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the holder of a new grant may take to become Primary, or to resume I/O after losing its peer.
+const SERVING_TIMEOUT: Duration = Duration::from_secs(10);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Takes the requested snapshots of the volumes that this node serves, until the manager ends.
+pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
+    let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
+    let (mut tasks, mut active) = (JoinSet::new(), BTreeSet::new());
+    loop {
+        let state = Arc::clone(&states.borrow_and_update());
+        let Some(node) = node.upgrade() else { return };
+        for (volume, id) in requested(&state, node.name()) {
+            if active.insert(id) {
+                tasks.spawn(boxed(Coordinator { node: Arc::clone(&node), manager: manager.clone(), volume, id }.run()));
+            }
+        }
+        tokio::select! {
+            result = states.changed() => if result.is_err() { return },
+            Some(Ok(id)) = tasks.join_next() => { active.remove(&id); }
+        }
+    }
+}
+
+fn requested(state: &ClusterState, node: &str) -> Vec<(String, u64)> {
+    let served = state
+        .catalog()
+        .volumes
+        .iter()
+        .filter(|(name, it)| !it.snapshots.is_empty() && catalog::holder(state, name) == Some(node));
+    let all = served.flat_map(|(name, volume)| volume.snapshots.values().map(move |snapshot| (name, snapshot)));
+    all.filter(|(_, it)| it.state == SnapshotState::Requested).map(|(name, it)| (name.clone(), it.id)).collect()
+}
+
+struct Coordinator {
+    node: Arc<Node>,
+    manager: Weak<Manager>,
+    volume: String,
+    id: u64,
+}
+
+impl Coordinator {
+    async fn run(self) -> u64 {
+        let (volume, id, node) = (self.volume.as_str(), self.id, self.node.name());
+        let outcome = match self.begin().await {
+            Ok((snapshot, epoch, version)) => self.take(&snapshot, version).await.map(|mut capture| {
+                capture.epoch = epoch;
+                capture
+            }),
+            // The entry may have been committed all the same. If not, recording this changes nothing.
+            Err(reason) => {
+                sleep(RETRY_DELAY).await;
+                Err(reason)
+            }
+        };
+        if let Err(reason) = &outcome {
+            tracing::warn!(resource = volume, "cannot take a snapshot: {reason}");
+        }
+        commit(&self.manager, |edit| catalog::record_capture(edit, volume, id, node, &outcome)).await;
+        id
+    }
+
+    /// Returns the snapshot, the epoch of the grant, and a version of the catalog that has the snapshot.
+    async fn begin(&self) -> Result<(Snapshot, u64, u64), String> {
+        let manager = self.manager.upgrade().ok_or(MANAGER_STOPPED)?;
+        let begun =
+            manager.update_catalog(|edit| catalog::begin_snapshot(edit, &self.volume, self.id, self.node.name()));
+        let (snapshot, epoch) = begun.await.map_err(|error| error.message)?;
+        Ok((snapshot, epoch, manager.consensus().latest().catalog().version))
+    }
+
+    async fn take(&self, snapshot: &Snapshot, version: u64) -> Result<Capture, String> {
+        let running = self.wait_until_serving().await?;
+        let file_system = MountedFileSystem::find(self.node.run_dir(), &self.volume).await?;
+        if let Some(file_system) = &file_system {
+            file_system.flush().await?;
+        }
+        let mut parts: BTreeMap<String, DiskId> =
+            snapshot.parts.iter().map(|(node, it)| (node.clone(), it.disk.id)).collect();
+        let prepare = |disk| Question::Prepare { volume: self.volume.clone(), disk, version };
+        if let Some((node, reason)) = self.ask_all(&parts, prepare, PREPARE_TIMEOUT).await.pop_first() {
+            return Err(format!("{node}: {reason}"));
+        }
+        crash_point("snapshot:prepared");
+
+        let began = Instant::now();
+        let frozen = match &file_system {
+            Some(file_system) => Some(file_system.freeze().await?),
+            None => None,
+        };
+        crash_point("snapshot:frozen");
+        let failures = self.capture_while_paused(&running, &mut parts).await;
+        // Thawing writes to the volume, so it comes after the pause.
+        if let Some(frozen) = frozen {
+            frozen.thaw().await?;
+        }
+        let mut capture = Capture::default();
+        capture.pause_micros = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        (capture.failures, capture.was_frozen) = (failures?, file_system.is_some());
+        Ok(capture)
+    }
+
+    async fn wait_until_serving(&self) -> Result<Arc<RunningResource>, String> {
+        let deadline = Instant::now() + SERVING_TIMEOUT;
+        loop {
+            let running = self.node.find(&self.volume).ok_or("the resource is not running")?;
+            let status = status(&running).await?;
+            let obstacle = match status.role {
+                Role::Primary if !status.suspended.any() => return Ok(running),
+                Role::Primary => format!("the I/O of {} is suspended", self.volume),
+                _ => "the resource is no longer Primary here".to_owned(),
+            };
+            if Instant::now() >= deadline {
+                return Err(obstacle);
+            }
+            sleep(10 * POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the nodes whose parts are void, each with the reason.
+    async fn capture_while_paused(
+        &self,
+        running: &RunningResource,
+        parts: &mut BTreeMap<String, DiskId>,
+    ) -> Result<BTreeMap<String, String>, String> {
+        let (drained, pause) = engine_reply();
+        let request = SnapshotRequest::PauseWrites { limit: PAUSE_LIMIT, drained };
+        running.request_snapshot(request).map_err(|error| error.to_string())?;
+        pause.await?;
+        crash_point("snapshot:paused");
+        let failures = self.capture(running, parts).await;
+        crash_point("snapshot:captured");
+        let (callback, resumed) = engine_reply();
+        running.request_snapshot(SnapshotRequest::ResumeWrites(callback)).map_err(|error| error.to_string())?;
+        resumed.await.and(failures)
+    }
+
+    async fn capture(
+        &self,
+        running: &RunningResource,
+        parts: &mut BTreeMap<String, DiskId>,
+    ) -> Result<BTreeMap<String, String>, String> {
+        let deadline = Instant::now() + CONFIRM_TIMEOUT;
+        let mut before = status(running).await?;
+        let is_awaited = |peer: &PeerStatus| parts.contains_key(&peer.name) && has_unconfirmed_writes(peer);
+        while before.peers.iter().any(is_awaited) && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            before = status(running).await?;
+        }
+        let mut failures = outdated_parts(&before, parts);
+        parts.retain(|node, _| !failures.contains_key(node));
+        failures.extend(self.ask_all(parts, |disk| Question::Capture { disk }, CAPTURE_TIMEOUT).await);
+        failures.extend(outdated_parts(&status(running).await?, parts));
+        Ok(failures)
+    }
+
+    /// Asks the nodes of all parts at once, and returns the errors by node.
+    async fn ask_all(
+        &self,
+        parts: &BTreeMap<String, DiskId>,
+        question: impl Fn(DiskId) -> Question,
+        limit: Duration,
+    ) -> BTreeMap<String, String> {
+        let mut calls = JoinSet::new();
+        for (node, disk) in parts {
+            let (manager, node, question) = (self.manager.clone(), node.clone(), question(*disk));
+            let volume = self.volume.clone();
+            calls.spawn(boxed(async move {
+                ask(&manager, &volume, &node, &question, limit).await.err().map(|reason| (node, reason))
+            }));
+        }
+        calls.join_all().await.into_iter().flatten().collect()
+    }
+}
+
+/// Asks one node. A node that the cluster has declared lost does not keep writes paused until `limit`.
+async fn ask(
+    manager: &Weak<Manager>,
+    volume: &str,
+    node: &str,
+    question: &Question,
+    limit: Duration,
+) -> Result<(), String> {
+    let running = manager.upgrade().ok_or(MANAGER_STOPPED)?;
+    tokio::select! {
+        reply = member_calls::ask(&running, node, TOPIC, question, limit) => reply.map_err(|error| error.to_string()),
+        _ = wait_for_state(manager, |state| !catalog::is_online(state, node)) => Err(format!("{node} went offline")),
+        _ = wait_for_state(manager, |state| catalog::has_lost_disk(state, volume, node)) => {
+            Err(format!("{node} lost its disk before the snapshot was finished"))
+        }
+    }
+}
+
+async fn status(running: &RunningResource) -> Result<ResourceStatus, String> {
+    running.status().await.map_err(|error| error.to_string())
+}
+
+/// Whether acknowledged writes may not be on the peer's disk yet. Protocol C acknowledges none that early.
+fn has_unconfirmed_writes(peer: &PeerStatus) -> bool {
+    peer.protocol != Some('C') && peer.epochs > 0
+}
+
+/// The nodes of `parts` whose disks may lack a write of this Primary, each with the reason.
+fn outdated_parts(status: &ResourceStatus, parts: &BTreeMap<String, DiskId>) -> BTreeMap<String, String> {
+    let has_every_write = |peer: &PeerStatus| {
+        use ConnectionState::{Connected, VerifyS, VerifyT};
+        let is_equal = peer.volumes.iter().all(|it| it.peer_disk == DiskState::UpToDate && it.out_of_sync_kib == 0);
+        matches!(peer.connection, Connected | VerifyS | VerifyT) && is_equal && !has_unconfirmed_writes(peer)
+    };
+    let is_current = |node: &String| match *node == status.node_name {
+        true => status.volumes.iter().all(|volume| volume.disk == DiskState::UpToDate),
+        false => status.peers.iter().any(|peer| peer.name == *node && has_every_write(peer)),
+    };
+    let outdated = parts.keys().filter(|node| !is_current(node));
+    outdated.map(|node| (node.clone(), format!("the copy on {node} was not in sync at that instant"))).collect()
+}

@@ -1,0 +1,200 @@
+//! Snapshots of the volumes in the catalog.
+//!
+//! ```text
+//!   command ─▶ Requested ─▶ the Primary (`coordinator`): prepare all ─▶ freeze ─▶ pause ─▶ capture all ─▶ resume ─▶ thaw
+//!                                         each node (`part`): a fast snapshot, or a copy while writes continue ─▶ ready
+//! ```
+//!
+//! The command only waits, so its client or its daemon may die. No log entry is written while writes are paused.
+//! Afterwards, `reconciler` checks that the parts still exist, and `transfer` brings them to new copies.
+//!
+//! Not here: the decisions (`cluster::catalog`), and rollback and clone, which are operations on a volume.
+
+mod chunk;
+mod commands;
+mod coordinator;
+mod exports;
+mod part;
+mod reconciler;
+mod resync;
+mod transfer;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, oneshot};
+
+use crate::cluster::catalog::{self, DiskId, Edit};
+use crate::cluster::state::ClusterState;
+use crate::daemon::host::member_calls;
+use crate::daemon::node::Node;
+use crate::engine::ReplyCallback;
+use crate::io::task::{spawn, spawn_blocking};
+use crate::manager::Manager;
+use crate::manager::consensus::MemberCall;
+
+pub(in crate::daemon) use self::commands::{create, perform};
+pub(in crate::daemon) use self::resync::{perform_resync_handler, resync_problem};
+pub(in crate::daemon) use crate::manager::agents::thaw_leftovers;
+
+pub(in crate::daemon) const TOPIC: &str = "snapshot";
+
+/// How long a member may take to apply the entry that a question is based on.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pause before a change of the catalog is tried again, usually for lack of quorum.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+const MANAGER_STOPPED: &str = "the manager has stopped";
+
+/// This daemon's work on snapshots.
+#[derive(Debug, Default)]
+pub(in crate::daemon) struct Snapshots {
+    /// The parts that a task is building here.
+    parts: Mutex<BTreeMap<DiskId, part::PartEntry>>,
+    /// Why the snapshot before a resync has failed, by volume.
+    resync_problems: Mutex<BTreeMap<String, String>>,
+    /// Why a snapshot cannot be copied to this node, by volume.
+    transfer_problems: Mutex<BTreeMap<String, String>>,
+    /// The progress of the snapshot that is being copied to this node, by volume.
+    transfer_percents: Mutex<BTreeMap<String, u8>>,
+    /// Held during a transfer, by pool.
+    transfer_turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    /// Held while a list of exports is read from the state and sent to a resource.
+    export_turn: Mutex<()>,
+    /// Notified when a resource has started, and so exports no snapshot yet.
+    pub(in crate::daemon) resource_started: Notify,
+}
+
+/// A question to a node that has a part of a snapshot. `version` is the version of the catalog that it must have first.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(in crate::daemon) enum Question {
+    /// Do everything that can be done before writes are paused.
+    Prepare { volume: String, disk: DiskId, version: u64 },
+    /// Writes are paused: keep the data as it is.
+    Capture { disk: DiskId },
+    /// The reply is the number of bytes copied.
+    Progress { disk: DiskId },
+    /// Update the exports. The reply is their URIs by snapshot name.
+    Export { volume: String, version: u64 },
+    /// The reply is the chunk of a ready part at this offset, in binary. Only members of catalog level 3 are asked.
+    Read { volume: String, disk: DiskId, offset: u64 },
+}
+
+/// Why a snapshot of a volume cannot be copied to this node, if so.
+pub(in crate::daemon) fn transfer_problem(node: &Node, volume: &str) -> Option<String> {
+    lock(&node.snapshots.transfer_problems).get(volume).cloned()
+}
+
+/// The progress of the snapshot of a volume that is being copied to this node.
+pub(in crate::daemon) fn transfer_percent(node: &Node, volume: &str) -> Option<u8> {
+    lock(&node.snapshots.transfer_percents).get(volume).copied()
+}
+
+/// Whether a task may still create or write this disk, so that it must not be removed yet.
+pub(in crate::daemon) fn is_busy(node: &Node, disk: DiskId) -> bool {
+    lock(&node.snapshots.parts).contains_key(&disk)
+}
+
+/// Runs until the manager ends.
+pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
+    tokio::join!(
+        coordinator::run(&node, &manager),
+        reconciler::run(&node, &manager),
+        exports::run(&node, &manager),
+        discard_stalled(&manager)
+    );
+}
+
+/// Handles another member's question about a snapshot.
+pub(in crate::daemon) fn serve_call(node: Arc<Node>, question: Question, call: MemberCall) {
+    match question {
+        Question::Prepare { volume, disk, version } => _ = spawn(part::build(node, volume, disk, version, call)),
+        Question::Capture { disk } => part::capture(&node, disk, call),
+        Question::Progress { disk } => member_calls::reply(call, Ok(part::copied_bytes(&node, disk))),
+        Question::Read { volume, disk, offset } => transfer::serve(node, volume, disk, offset, call),
+        Question::Export { volume, version } => {
+            spawn(async move { member_calls::reply(call, exports::update(&node, &volume, version).await) });
+        }
+    }
+}
+
+/// While this member is the leader, discards the snapshots that no daemon can finish.
+async fn discard_stalled(manager: &Weak<Manager>) {
+    let watch = |manager: Arc<Manager>| (manager.consensus().state(), manager.consensus().leadership());
+    let Some((mut states, mut leadership)) = manager.upgrade().map(watch) else { return };
+    loop {
+        let is_leader = leadership.borrow_and_update().reign.is_some();
+        let state = Arc::clone(&states.borrow_and_update());
+        if is_leader && catalog::has_stalled_snapshots(&state) {
+            commit(manager, catalog::advance_snapshots).await;
+        }
+        tokio::select! {
+            result = states.changed() => if result.is_err() { return },
+            result = leadership.changed() => if result.is_err() { return },
+        }
+    }
+}
+
+/// Commits a change that can be repeated. Tries until it succeeds or the manager ends.
+async fn commit(manager: &Weak<Manager>, change: impl Fn(&mut Edit<'_>) + Send + Sync) {
+    while let Some(manager) = manager.upgrade() {
+        let apply = |edit: &mut Edit<'_>| {
+            change(edit);
+            Ok(())
+        };
+        if manager.update_catalog(apply).await.is_ok() {
+            return;
+        }
+        drop(manager);
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Waits for a state that satisfies `condition`. Returns `None` if the manager ends first.
+async fn wait_for_state(
+    manager: &Weak<Manager>,
+    condition: impl Fn(&ClusterState) -> bool + Send,
+) -> Option<Arc<ClusterState>> {
+    let mut states = manager.upgrade()?.consensus().state();
+    let state = states.wait_for(move |state| condition(state)).await.ok()?;
+    Some(Arc::clone(&state))
+}
+
+/// Returns this node's manager and its state, once the catalog has at least `version`.
+async fn caught_up(node: &Node, version: u64) -> Result<(Weak<Manager>, Arc<ClusterState>), String> {
+    let manager = Arc::downgrade(&node.try_manager().ok_or(MANAGER_STOPPED)?);
+    let waiting = wait_for_state(&manager, move |state| state.catalog().version >= version);
+    match tokio::time::timeout(CATCH_UP_TIMEOUT, waiting).await {
+        Ok(state) => Ok((manager, state.ok_or(MANAGER_STOPPED)?)),
+        Err(_) => Err(format!("{} lags behind the cluster log", node.name())),
+    }
+}
+
+/// Returns a callback for the resource's thread, and a future for its result.
+fn engine_reply() -> (ReplyCallback, impl Future<Output = Result<(), String>> + Send) {
+    let (sender, receiver) = oneshot::channel();
+    let callback: ReplyCallback = Box::new(move |result| drop(sender.send(result)));
+    let result = async move {
+        match receiver.await {
+            Ok(result) => result.map_err(|refusal| refusal.sentence),
+            Err(_) => Err("the resource is not running".to_owned()),
+        }
+    };
+    (callback, result)
+}
+
+/// Starts blocking work on its own thread at once, and returns a future for its result.
+fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> impl Future<Output = Result<T, String>> + Send {
+    let task = spawn_blocking(work);
+    async move { task.await.map_err(|error| error.to_string())? }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,276 @@
+//! Builds this node's part of a snapshot.
+//!
+//! ```text
+//!   Prepare ─▶ flush the disk, or allocate the copy ─▶ Capture ─▶ thin snapshot, clone or copy ─▶ Taken ─▶ record it
+//! ```
+//!
+//! Invariant: the part is marked busy before the catalog is read, and until nothing can touch its disk any more. A
+//! tombstone is therefore either seen here, or waits for this task.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use tokio::sync::oneshot;
+
+use super::{blocking, caught_up, commit, engine_reply, lock, wait_for_state};
+use crate::cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot, SnapshotState};
+use crate::cluster::state::ClusterState;
+use crate::daemon::host::crash_point::crash_point;
+use crate::daemon::host::member_calls::reply;
+use crate::daemon::node::Node;
+use crate::daemon::resources::running::RunningResource;
+use crate::daemon::storage::pools::{Contents, PoolStorage};
+use crate::engine::{CopyTarget, SnapshotRequest};
+use crate::io::holes;
+use crate::manager::Manager;
+use crate::manager::consensus::MemberCall;
+use crate::model::state::DiskState;
+
+/// A copy's disk is a multiple of this, which suits every block size.
+pub(super) const DISK_UNIT_BYTES: u64 = 1 << 20;
+
+pub(super) const CANCELLED: &str = "the snapshot was cancelled";
+
+/// How other requests reach the task of a part.
+#[derive(Debug)]
+pub(super) struct PartEntry {
+    capture: Option<oneshot::Sender<MemberCall>>,
+    copied: Arc<AtomicU64>,
+}
+
+/// Passes the coordinator's `Capture` to the part's task.
+pub(super) fn capture(node: &Node, disk: DiskId, call: MemberCall) {
+    let task = lock(&node.snapshots.parts).get_mut(&disk).and_then(|entry| entry.capture.take());
+    let unsent = match task {
+        Some(task) => task.send(call).err(),
+        None => Some(call),
+    };
+    if let Some(call) = unsent {
+        call.refuse(CANCELLED);
+    }
+}
+
+pub(super) fn copied_bytes(node: &Node, disk: DiskId) -> Option<u64> {
+    lock(&node.snapshots.parts).get(&disk).map(|entry| entry.copied.load(Ordering::Relaxed))
+}
+
+/// The task of one part. `call` is the coordinator's `Prepare`.
+pub(super) async fn build(node: Arc<Node>, volume: String, disk: DiskId, version: u64, call: MemberCall) {
+    let Some((_busy, capture, copied)) = BusyMark::set(&node, disk) else {
+        return call.refuse("another snapshot is still being copied");
+    };
+    let task = match PartTask::new(&node, volume, disk, version).await {
+        Ok(task) => task,
+        Err(reason) => return call.refuse(reason),
+    };
+    let mut calls = Calls { pending: Some(call), capture };
+    let outcome = task.create_disk(&mut calls, copied).await;
+    if let Err(reason) = &outcome {
+        tracing::warn!(resource = task.volume, "cannot take a snapshot: {reason}");
+    }
+    calls.reply(outcome.clone().map(drop));
+    drop(calls);
+    crash_point("snapshot:built");
+    // Only the coordinator knows whether the part is of the right instant.
+    wait_for_state(&task.manager, |state| task.snapshot_in(state).is_none_or(|it| it.state == SnapshotState::Taken))
+        .await;
+    commit(&task.manager, |edit| catalog::record_part(edit, &task.volume, disk, &outcome)).await;
+}
+
+/// Keeps a part in the table of busy ones.
+pub(super) struct BusyMark(Arc<Node>, DiskId);
+
+impl BusyMark {
+    pub(super) fn set(node: &Arc<Node>, disk: DiskId) -> Option<(Self, oneshot::Receiver<MemberCall>, Arc<AtomicU64>)> {
+        let mut parts = lock(&node.snapshots.parts);
+        if parts.contains_key(&disk) {
+            return None;
+        }
+        let ((sender, receiver), copied) = (oneshot::channel(), Arc::<AtomicU64>::default());
+        parts.insert(disk, PartEntry { capture: Some(sender), copied: Arc::clone(&copied) });
+        Some((Self(Arc::clone(node), disk), receiver, copied))
+    }
+}
+
+impl Drop for BusyMark {
+    fn drop(&mut self) {
+        lock(&self.0.snapshots.parts).remove(&self.1);
+    }
+}
+
+/// The coordinator's two calls.
+struct Calls {
+    /// The call that waits for the current step.
+    pending: Option<MemberCall>,
+    capture: oneshot::Receiver<MemberCall>,
+}
+
+impl Calls {
+    fn reply(&mut self, result: Result<(), String>) {
+        if let Some(call) = self.pending.take() {
+            reply(call, result);
+        }
+    }
+}
+
+struct PartTask {
+    manager: Weak<Manager>,
+    node: String,
+    volume: String,
+    running: Arc<RunningResource>,
+    pool: PoolStorage,
+    /// The disk of the volume's copy on this node.
+    origin: Disk,
+    disk: Disk,
+    bytes: u64,
+}
+
+impl PartTask {
+    async fn new(node: &Node, volume: String, disk: DiskId, version: u64) -> Result<Self, String> {
+        let (manager, state) = caught_up(node, version).await?;
+        let snapshot = snapshot_with(&state, &volume, node.name(), disk).ok_or(CANCELLED)?;
+        let origin = state.catalog().volumes[&volume].copies.get(node.name()).ok_or(CANCELLED)?.disk.clone();
+        let disk = snapshot.parts[node.name()].disk.clone();
+        Ok(Self {
+            manager,
+            node: node.name().to_owned(),
+            running: node.find(&volume).ok_or("the resource is not running")?,
+            pool: PoolStorage::open(node.state_dir(), state.catalog(), disk.pool.as_deref().unwrap_or_default())?,
+            bytes: snapshot.size,
+            volume,
+            origin,
+            disk,
+        })
+    }
+
+    fn snapshot_in<'a>(&self, state: &'a ClusterState) -> Option<&'a Snapshot> {
+        snapshot_with(state, &self.volume, &self.node, self.disk.id)
+    }
+
+    /// Returns when the catalog no longer has the part, or the manager has ended.
+    async fn cancelled(&self) {
+        wait_for_state(&self.manager, |state| self.snapshot_in(state).is_none()).await;
+    }
+
+    /// Replies to `Prepare`, and waits for `Capture`.
+    async fn wait_for_capture(&self, calls: &mut Calls) -> Result<(), String> {
+        calls.reply(Ok(()));
+        tokio::select! {
+            call = &mut calls.capture => calls.pending = Some(call.map_err(|_| CANCELLED)?),
+            () = self.cancelled() => return Err(CANCELLED.into()),
+        }
+        let status = self.running.status().await.map_err(|error| error.to_string())?;
+        let is_current = status.volumes.iter().all(|volume| volume.disk == DiskState::UpToDate);
+        if is_current { Ok(()) } else { Err("the disk is not UpToDate".into()) }
+    }
+
+    /// Returns the path of the finished disk.
+    async fn create_disk(&self, calls: &mut Calls, copied: Arc<AtomicU64>) -> Result<String, String> {
+        let pool = self.pool.clone();
+        let usage = blocking(move || pool.usage()).await?;
+        if !usage.has_fast_snapshots || self.origin.pool != self.disk.pool {
+            return self.copy(calls, copied, usage.reads_zeroes, false).await;
+        }
+        check_room_for_fast_snapshot(&self.origin, &usage).await?;
+        if usage.is_thin {
+            self.wait_for_capture(calls).await?;
+            let (pool, origin, disk) = (self.pool.clone(), self.origin.clone(), self.disk.clone());
+            return blocking(move || pool.snapshot(&origin, &disk)).await;
+        }
+        let path = self.copy(calls, copied, usage.reads_zeroes, true).await?;
+        // Writes or another snapshot may have taken the room since the check.
+        let pool = self.pool.clone();
+        if blocking(move || pool.usage()).await?.free == 0 {
+            let name = self.disk.pool.as_deref().unwrap_or_default();
+            return Err(format!("the snapshot would leave pool {name} no room to overwrite its volumes"));
+        }
+        Ok(path)
+    }
+
+    /// Builds a blank disk on another thread, and has the resource fill it before the pool finishes it.
+    async fn copy(
+        &self,
+        calls: &mut Calls,
+        progress: Arc<AtomicU64>,
+        is_zeroed: bool,
+        may_clone: bool,
+    ) -> Result<String, String> {
+        let (allocated, partial) = oneshot::channel::<PathBuf>();
+        let (filled, result) = std::sync::mpsc::channel::<Result<(), String>>();
+        let (pool, disk, bytes) = (self.pool.clone(), self.disk.clone(), self.bytes.next_multiple_of(DISK_UNIT_BYTES));
+        let origin = self.origin.clone();
+        let built = blocking(move || {
+            let contents = if may_clone { Contents::ForCloning(&origin) } else { Contents::Blank };
+            let mut allocated = Some(allocated);
+            pool.build(&disk, bytes, contents, &|_| true, &mut |path| {
+                let _ = allocated.take().map(|sender| sender.send(path.to_owned()));
+                result.recv().unwrap_or_else(|_| Err(CANCELLED.into()))
+            })
+        });
+        let Ok(path) = partial.await else { return built.await.and(Err(CANCELLED.into())) };
+        let target = CopyTarget { id: self.disk.id.0, path, bytes: self.bytes, is_zeroed, may_clone, progress };
+        let outcome = self.fill(calls, target).await;
+        // Writes stay paused until the reply, and removing the partial disk takes time.
+        calls.reply(outcome.clone());
+        let _ = filled.send(outcome);
+        built.await
+    }
+
+    async fn fill(&self, calls: &mut Calls, target: CopyTarget) -> Result<(), String> {
+        self.wait_for_capture(calls).await?;
+        let ((begun, beginning), (finished, end)) = (engine_reply(), engine_reply());
+        let request = |request| self.running.request_snapshot(request).map_err(|error| error.to_string());
+        request(SnapshotRequest::Copy { target, begun, finished })?;
+        beginning.await?;
+        calls.reply(Ok(()));
+        crash_point("snapshot:copying");
+        tokio::select! {
+            result = end => result,
+            () = self.cancelled() => request(SnapshotRequest::CancelCopy(self.disk.id.0)).and(Err(CANCELLED.into())),
+        }
+    }
+}
+
+/// Flushes a disk, and checks that its pool has room for a fast snapshot of it.
+pub(super) async fn check_room_for_fast_snapshot(origin: &Disk, usage: &PoolUsage) -> Result<(), String> {
+    let name = origin.pool.as_deref().unwrap_or_default();
+    // After a reflink, overwriting the volume takes as much new space as the volume has data.
+    let (path, is_thin) = (origin.path.clone(), usage.is_thin);
+    let needed = blocking(move || flush(Path::new(&path)).map(|data| if is_thin { 1 } else { data })).await?;
+    if usage.free < needed {
+        let (free, needed) = (catalog::format_size(usage.free), catalog::format_size(needed));
+        return Err(match is_thin {
+            true => format!("the thin pool {name} is too full for a snapshot"),
+            false => format!("pool {name} has {free} free, but {needed} are needed"),
+        });
+    }
+    Ok(())
+}
+
+/// The snapshot that has this unfinished part.
+fn snapshot_with<'a>(state: &'a ClusterState, volume: &str, node: &str, disk: DiskId) -> Option<&'a Snapshot> {
+    let mut snapshots = state.catalog().volumes.get(volume)?.snapshots.values();
+    snapshots.find(|snapshot| snapshot.parts.get(node).is_some_and(|part| part.disk.id == disk && !part.is_ready))
+}
+
+/// Flushes a disk, so that its snapshot has little to flush while writes are paused. Returns the bytes of data in it, if
+/// it is a file. It blocks.
+fn flush(path: &Path) -> Result<u64, String> {
+    let measure = || {
+        let file = std::fs::File::open(path)?;
+        file.sync_data()?;
+        let (is_file, length) = file.metadata().map(|found| (found.is_file(), found.len()))?;
+        // A block device rejects `SEEK_HOLE`.
+        if !is_file {
+            return Ok(0);
+        }
+        // Btrfs also shares the extents that were never written. The free space excludes those that are shared already.
+        if crate::io::file_system_kind::is_btrfs(&file) {
+            return Ok(length.saturating_sub(crate::io::reflink::shared_bytes(&file)?));
+        }
+        let holes = holes::find(&file.into(), 0..length, usize::MAX)?;
+        Ok(length - holes.iter().map(|hole| hole.end - hole.start).sum::<u64>())
+    };
+    measure().map_err(|error: std::io::Error| format!("{}: {error}", path.display()))
+}

@@ -1,0 +1,91 @@
+//! `volume resync-snapshot`: keeps a consistent image of this node's disk while a resync overwrites it.
+//!
+//! The handlers `before-resync-target` and `after-resync-target` of a multi-copy volume run the command, and the replica
+//! waits for the first. `cluster::catalog` decides which snapshot is due. Only a pool with fast snapshots takes it.
+
+use std::sync::Arc;
+
+use super::part::{BusyMark, CANCELLED, check_room_for_fast_snapshot};
+use super::{MANAGER_STOPPED, blocking, commit, lock};
+use crate::cluster::catalog::{self, CatalogError, Disk, DiskId, Edit};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::node::Node;
+use crate::daemon::storage::pools::PoolStorage;
+use crate::io::random::random_u64;
+use crate::io::task::spawn;
+use crate::manager::Manager;
+
+/// Runs the command. It does nothing outside a cluster, where no snapshot can be recorded.
+pub(in crate::daemon) async fn perform_resync_handler(
+    node: &Arc<Node>,
+    volume: String,
+    has_finished: bool,
+) -> Result<(), RequestError> {
+    let Some(manager) = node.try_manager() else { return Ok(()) };
+    let node = Arc::clone(node);
+    // A recorded part must be finished even if the handler is killed.
+    let task = spawn(async move {
+        if has_finished {
+            lock(&node.snapshots.resync_problems).remove(&volume);
+            let ended = manager.consensus().latest();
+            if catalog::has_resync_to_finish(&ended, &volume, node.name()) {
+                let weak = Arc::downgrade(&manager);
+                drop(manager);
+                commit(&weak, |edit| catalog::finish_resync(edit, &ended, &volume, node.name())).await;
+            }
+            return Ok(());
+        }
+        let result = take(&node, manager, &volume).await;
+        let result =
+            result.map_err(|why| format!("the resync of {volume} waits for a snapshot of the old data: {why}"));
+        match &result {
+            Ok(()) => lock(&node.snapshots.resync_problems).remove(&volume),
+            Err(problem) => lock(&node.snapshots.resync_problems).insert(volume, problem.clone()),
+        };
+        result
+    });
+    Ok(task.await.map_err(|_| RequestError::Interrupted)?.map_err(CatalogError::new)?)
+}
+
+/// Why the last snapshot before a resync of a running volume has failed, if it has.
+pub(in crate::daemon) fn resync_problem(node: &Node, volume: &str) -> Option<String> {
+    let problem = lock(&node.snapshots.resync_problems).get(volume).cloned();
+    problem.filter(|_| node.find(volume).is_some())
+}
+
+async fn take(node: &Arc<Node>, manager: Arc<Manager>, volume: &str) -> Result<(), String> {
+    let (state, own) = (manager.consensus().latest(), node.name());
+    let copy = state.catalog().volumes.get(volume).and_then(|entry| entry.copies.get(own));
+    let Some(copy) = copy.filter(|_| catalog::due_resync_snapshot(&state, volume, own).is_some()) else {
+        return Ok(());
+    };
+    let origin = copy.disk.clone();
+    let pool = PoolStorage::open(node.state_dir(), state.catalog(), origin.pool.as_deref().unwrap_or_default())?;
+    let measured = pool.clone();
+    let usage = blocking(move || measured.usage()).await?;
+    if !usage.has_fast_snapshots {
+        return Ok(());
+    }
+    check_room_for_fast_snapshot(&origin, &usage).await?;
+    let mut disk = Disk::default();
+    disk.id = DiskId(random_u64().map_err(|error| format!("cannot get random bytes: {error}"))?);
+    (disk.volume, disk.pool) = (volume.to_owned(), origin.pool.clone());
+    let (id, _busy) = (disk.id, BusyMark::set(node, disk.id));
+    let begin = |edit: &mut Edit<'_>| catalog::begin_resync_snapshot(edit, volume, own, &disk);
+    let begun = manager.update_catalog(begin).await;
+    let weak = Arc::downgrade(&manager);
+    drop(manager);
+    let outcome = match begun {
+        Ok(false) => return Ok(()),
+        Ok(true) => blocking(move || pool.snapshot(&origin, &disk)).await,
+        // The entry may have been committed all the same. If not, recording this changes nothing.
+        Err(error) => Err(error.message),
+    };
+    commit(&weak, |edit| catalog::record_part(edit, volume, id, &outcome)).await;
+    outcome?;
+    // The leader discards the part if this node was offline meanwhile.
+    let state = weak.upgrade().ok_or(MANAGER_STOPPED)?.consensus().latest();
+    let snapshots = state.catalog().volumes.get(volume).into_iter().flat_map(|entry| entry.snapshots.values());
+    let mut parts = snapshots.filter_map(|snapshot| snapshot.parts.get(own));
+    if parts.any(|part| part.disk.id == id) { Ok(()) } else { Err(CANCELLED.into()) }
+}

@@ -1,0 +1,282 @@
+//! Fills this node's incoming disk of a snapshot from the nodes that have a part, and serves such requests of other nodes.
+//!
+//! ```text
+//!   a part ──Read, one chunk at a time──▶ fetch ──queue──▶ a blocking thread writes the partial disk ──▶ rename ──▶ record
+//! ```
+//!
+//! Invariants: the disk gets its final name only after every chunk was written and read back. It is marked busy before the
+//! catalog is read, and until that thread ends, so a tombstone is either seen here or waits.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use thiserror::Error;
+use tokio::sync::mpsc;
+use tokio::task::JoinError;
+
+use super::chunk::{Chunk, ChunkWriter, InitialContents};
+use super::part::{BusyMark, DISK_UNIT_BYTES};
+use super::{Question, TOPIC, commit, lock, wait_for_state};
+use crate::cluster::catalog::{self, CatalogError, Disk, DiskId, PoolUsage, Snapshot};
+use crate::cluster::state::ClusterState;
+use crate::daemon::host::crash_point::crash_point;
+use crate::daemon::node::Node;
+use crate::daemon::storage::pools::{Contents, PoolStorage};
+use crate::io::task::spawn_blocking;
+use crate::manager::consensus::{CallError, DataConnection, MemberCall};
+use crate::manager::{Manager, ROLLOUT};
+
+/// How long a node may take to read and send one chunk.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often each source is asked for a chunk, and the pause after a failure. A short outage must not restart a long transfer.
+const READ_ATTEMPTS: usize = 5;
+const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The number of chunks that may wait for the disk. It covers one flush.
+const QUEUE_MAX: usize = 16;
+
+/// The usage of a thin pool at which a transfer fails. A full thin pool would fail the writes of all its volumes.
+const THIN_PERCENT_MAX: u8 = 90;
+
+/// Why a snapshot was not transferred.
+#[derive(Debug, Error)]
+pub(super) enum TransferError {
+    #[error("the transfer was cancelled")]
+    Cancelled,
+    #[error("no node that has the snapshot is online")]
+    NoSource,
+    #[error("this node does not have the snapshot")]
+    NoPart,
+    #[error("{0} has sent damaged data")]
+    Damaged(String),
+    #[error("cannot read {path}: {source}")]
+    Read { path: String, source: io::Error },
+    #[error("the thin pool is {0}% full; extend it with lvextend, or delete snapshots")]
+    ThinPoolFull(u8),
+    #[error(transparent)]
+    Pool(#[from] CatalogError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Thread(#[from] JoinError),
+}
+
+/// Replies to another node's `Read`.
+pub(super) fn serve(node: Arc<Node>, volume: String, disk: DiskId, offset: u64, call: MemberCall) {
+    spawn_blocking(move || match read_part(&node, &volume, disk, offset) {
+        Ok(chunk) => call.answer(chunk.encode()),
+        Err(error) => call.refuse(error.to_string()),
+    });
+}
+
+/// Reads a chunk of a disk that the catalog lists as a ready part on this node. It blocks.
+fn read_part(node: &Node, volume: &str, disk: DiskId, offset: u64) -> Result<Chunk, TransferError> {
+    let state = node.try_manager().ok_or(TransferError::Cancelled)?.consensus().latest();
+    let mut parts = snapshots_of(&state, volume).filter_map(|it| Some((it.parts.get(node.name())?, it.size)));
+    let (part, size) = parts.find(|(part, _)| part.is_ready && part.disk.id == disk).ok_or(TransferError::NoPart)?;
+    let path = Path::new(&part.disk.path);
+    if part.disk.pool.is_some() && !path.exists() {
+        pool_of(node, &state, &part.disk)?.activate(&part.disk).map_err(CatalogError::new)?;
+    }
+    Chunk::read(path, offset, size).map_err(|source| TransferError::Read { path: part.disk.path.clone(), source })
+}
+
+fn snapshots_of<'a>(state: &'a ClusterState, volume: &str) -> impl Iterator<Item = &'a Snapshot> + use<'a> {
+    state.catalog().volumes.get(volume).into_iter().flat_map(|volume| volume.snapshots.values())
+}
+
+pub(super) fn pool_of(node: &Node, state: &ClusterState, disk: &Disk) -> Result<PoolStorage, CatalogError> {
+    PoolStorage::open(node.state_dir(), state.catalog(), disk.pool.as_deref().unwrap_or_default())
+        .map_err(CatalogError::new)
+}
+
+/// The transfer of one snapshot to this node.
+pub(super) struct Transfer<'a> {
+    pub(super) node: &'a Arc<Node>,
+    pub(super) manager: &'a Weak<Manager>,
+    pub(super) volume: &'a str,
+    /// The incoming disk.
+    pub(super) disk: &'a Disk,
+}
+
+/// A part from which chunks can be read.
+struct Source {
+    node: String,
+    disk: DiskId,
+    connection: DataConnection,
+}
+
+impl Transfer<'_> {
+    /// Builds the disk and records it. A pool takes one transfer at a time.
+    pub(super) async fn run(&self) -> Result<(), TransferError> {
+        let pool = self.disk.pool.clone().unwrap_or_default();
+        let turn = Arc::clone(lock(&self.node.snapshots.transfer_turns).entry(pool).or_default());
+        let build = async {
+            let _turn = turn.lock().await;
+            self.build().await
+        };
+        self.set_percent(0);
+        let built = tokio::select! {
+            built = build => built,
+            _ = wait_for_state(self.manager, |state| self.snapshot_in(state).is_none()) => Err(TransferError::Cancelled),
+        };
+        let path = built?;
+        crash_point("transfer:built");
+        commit(self.manager, |edit| catalog::record_transfer(edit, self.volume, self.node.name(), self.disk.id, &path))
+            .await;
+        Ok(())
+    }
+
+    fn snapshot_in<'s>(&self, state: &'s ClusterState) -> Option<&'s Snapshot> {
+        snapshots_of(state, self.volume).find(|it| it.incoming.get(self.node.name()) == Some(self.disk))
+    }
+
+    fn set_percent(&self, percent: u8) {
+        lock(&self.node.snapshots.transfer_percents).insert(self.volume.to_owned(), percent);
+    }
+
+    /// Returns the path of the finished disk.
+    async fn build(&self) -> Result<String, TransferError> {
+        let (busy, ..) = BusyMark::set(self.node, self.disk.id).ok_or(TransferError::Cancelled)?;
+        let manager = self.manager.upgrade().ok_or(TransferError::Cancelled)?;
+        let state = manager.consensus().latest();
+        let snapshot = self.snapshot_in(&state).ok_or(TransferError::Cancelled)?;
+        let sources = self.sources(&manager, &state, snapshot);
+        drop(manager);
+        let (pool, base) = (pool_of(self.node, &state, self.disk)?, self.nearest_part(&state, snapshot));
+        let target = Target { pool, disk: self.disk.clone(), size: snapshot.size, base, _busy: busy };
+        let (queue, chunks) = mpsc::channel(QUEUE_MAX);
+        let built = spawn_blocking(move || target.build(chunks));
+        let fetched = self.fetch(sources, snapshot.size, queue).await;
+        // A disk that was finished before a crash needs no source.
+        built.await?.map_err(|error| fetched.err().unwrap_or(error))
+    }
+
+    /// The online parts, best first: this node's own, then those of its site, with the Primary's last. A node that has lost
+    /// its copy comes after all others, because its pool may hang.
+    fn sources(&self, manager: &Manager, state: &ClusterState, snapshot: &Snapshot) -> VecDeque<Source> {
+        let (own, primary) = (self.node.name(), catalog::holder(state, self.volume));
+        let site = |node: &str| catalog::copy_set(state, self.volume).and_then(|set| set.site_of(node));
+        let online = snapshot.parts.iter().filter(|(node, _)| catalog::is_online(state, node));
+        let mut sources = Vec::from_iter(online.map(|(node, part)| Source {
+            node: node.clone(),
+            disk: part.disk.id,
+            connection: manager.consensus().data_connection(node),
+        }));
+        sources.sort_by_key(|it| (it.node != own, site(&it.node) != site(own), primary == Some(it.node.as_str())));
+        sources.sort_by_key(|it| catalog::has_lost_disk(state, self.volume, &it.node));
+        sources.into()
+    }
+
+    /// The part in the same pool that probably has the most blocks in common with `snapshot`.
+    fn nearest_part(&self, state: &ClusterState, snapshot: &Snapshot) -> Option<Disk> {
+        let others = snapshots_of(state, self.volume).filter(|it| it.size == snapshot.size);
+        let parts = others.filter_map(|it| Some((it.at.0.abs_diff(snapshot.at.0), it.parts.get(self.node.name())?)));
+        let usable = parts.filter(|(_, part)| part.is_ready && part.disk.pool == self.disk.pool);
+        usable.min_by_key(|(distance, _)| *distance).map(|(_, part)| part.disk.clone())
+    }
+
+    /// Queues all chunks in order, unless the writer ends first. All parts are equal, so any source can continue for another.
+    async fn fetch(
+        &self,
+        mut sources: VecDeque<Source>,
+        size: u64,
+        queue: mpsc::Sender<Chunk>,
+    ) -> Result<(), TransferError> {
+        let (mut offset, mut failures) = (0, 0);
+        while offset < size && !queue.is_closed() {
+            let read = self.read(sources.front_mut().ok_or(TransferError::NoSource)?, offset, size).await;
+            match read {
+                Ok(chunk) => {
+                    (offset, failures) = (chunk.end(), 0);
+                    self.set_percent((u128::from(offset) * 100 / u128::from(size)) as u8);
+                    // The writer reports why it has ended.
+                    let _ = queue.send(chunk).await;
+                }
+                Err(error) if failures + 1 == READ_ATTEMPTS * sources.len() => return Err(error),
+                Err(_) => {
+                    failures += 1;
+                    sources.rotate_left(1);
+                    tokio::time::sleep(READ_RETRY_DELAY).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&self, source: &mut Source, offset: u64, size: u64) -> Result<Chunk, TransferError> {
+        let (volume, disk) = (self.volume.to_owned(), source.disk);
+        if source.node == self.node.name() {
+            let node = Arc::clone(self.node);
+            let read =
+                tokio::time::timeout(READ_TIMEOUT, spawn_blocking(move || read_part(&node, &volume, disk, offset)));
+            return read
+                .await
+                .map_err(|_| CallError::TimedOut { node: source.node.clone(), limit: READ_TIMEOUT })??;
+        }
+        let question = serde_json::to_string(&Question::Read { volume, disk, offset }).expect("it has no maps");
+        let reply = source.connection.call(ROLLOUT, [TOPIC, &question].join(" ").into_bytes(), READ_TIMEOUT).await?;
+        Chunk::decode(&reply, offset, size).ok_or_else(|| TransferError::Damaged(source.node.clone()))
+    }
+}
+
+impl Drop for Transfer<'_> {
+    fn drop(&mut self) {
+        lock(&self.node.snapshots.transfer_percents).remove(self.volume);
+    }
+}
+
+/// The disk that a transfer builds. Its methods block.
+struct Target {
+    pool: PoolStorage,
+    disk: Disk,
+    size: u64,
+    /// A part with which the disk can share blocks.
+    base: Option<Disk>,
+    _busy: BusyMark,
+}
+
+impl Target {
+    fn build(self, mut chunks: mpsc::Receiver<Chunk>) -> Result<String, TransferError> {
+        let (mut first, mut usage) = (None, PoolUsage::default());
+        if !self.pool.exists(&self.disk).map_err(CatalogError::new)? {
+            // Nothing is allocated before a source has replied.
+            first = Some(chunks.blocking_recv().ok_or(TransferError::Cancelled)?);
+            usage = self.check_room()?;
+        }
+        let (contents, initial) = match &self.base {
+            _ if !usage.reads_zeroes => (Contents::Blank, InitialContents::Undefined),
+            Some(disk) if usage.has_fast_snapshots => {
+                (Contents::CopyOf { disk, bytes: self.size }, InitialContents::OtherSnapshot)
+            }
+            _ => (Contents::Blank, InitialContents::Zeroes),
+        };
+        // Any other pool has allocated the whole disk.
+        let has_room = || if usage.is_thin { self.check_room().map(drop).map_err(io::Error::other) } else { Ok(()) };
+        let mut fill = |path: &Path| -> io::Result<()> {
+            let (mut writer, mut offset) = (ChunkWriter::open(path, initial, &has_room)?, 0);
+            while offset < self.size {
+                let chunk = first.take().or_else(|| chunks.blocking_recv()).ok_or(io::ErrorKind::Interrupted)?;
+                writer.write(&chunk)?;
+                offset = chunk.end();
+                crash_point("transfer:writing");
+            }
+            writer.flush()
+        };
+        let mut prepare = |path: &Path| fill(path).map_err(|error| format!("cannot write {}: {error}", path.display()));
+        let bytes = self.size.next_multiple_of(DISK_UNIT_BYTES);
+        Ok(self.pool.build(&self.disk, bytes, contents, &|_| true, &mut prepare).map_err(CatalogError::new)?)
+    }
+
+    fn check_room(&self) -> Result<PoolUsage, TransferError> {
+        let usage = self.pool.usage().map_err(CatalogError::new)?;
+        if usage.is_thin && usage.used_percent >= THIN_PERCENT_MAX {
+            return Err(TransferError::ThinPoolFull(usage.used_percent));
+        }
+        Ok(usage)
+    }
+}

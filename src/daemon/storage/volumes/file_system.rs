@@ -1,0 +1,129 @@
+//! Creates and grows the file system of a volume, on the node that serves it.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::blocking;
+use super::reconciler::VolumeTask;
+use super::steps::{Unfinished, serving};
+use crate::cluster::catalog;
+use crate::cluster::state::ClusterState;
+use crate::daemon::host::crash_point::crash_point;
+use crate::daemon::resources::local_devices;
+use crate::manager::Device;
+use crate::manager::agents::{FileSystemError, mounted_at, sync_device};
+use crate::manager::program::{self, Program, ProgramExit};
+use crate::model::text::single_line;
+use crate::model::units::SECTOR_BYTES;
+
+/// The timeout for attaching or detaching the block device.
+const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout for creating or growing a file system, which writes gigabytes on a large volume.
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Returns the directory that holds the link to the device while a volume is formatted.
+fn format_directory(run_dir: &Path, name: &str) -> PathBuf {
+    run_dir.join("formatting").join(name)
+}
+
+fn device(run_dir: &Path, name: &str) -> Result<Device, String> {
+    Device::new(&absolute(run_dir), name, 0, DEVICE_TIMEOUT).map_err(|why| why.reason)
+}
+
+/// Programs run in the root directory.
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Creates the file system on a volume that has never been mounted.
+pub(super) async fn format(task: &VolumeTask, fs: &str) -> Result<(), Unfinished> {
+    let (run_dir, name) = (task.node.run_dir(), &task.name);
+    serving(&task.node, name).await?;
+    let formatted = attach_and_format(task, fs).await;
+    let detached = detach_format_device(run_dir, name).await;
+    Ok(formatted.map_err(|why| format!("cannot format {name}: {why}")).and(detached)?)
+}
+
+async fn attach_and_format(task: &VolumeTask, fs: &str) -> Result<(), String> {
+    let (node, name) = (&task.node, &task.name);
+    let directory = absolute(&format_directory(node.run_dir(), name));
+    fs::create_dir_all(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+    let link = directory.join("device");
+    device(node.run_dir(), name)?.attach(&link).await.map_err(|why| why.reason)?;
+    // The device fails when this node stops serving. So if the log confirms after the attach that the volume is still
+    // unformatted, mkfs cannot overwrite a file system that another node has made, however long this node pauses.
+    let begin = |edit: &mut catalog::Edit<'_>| catalog::begin_format(edit, node.name(), name);
+    task.manager()?.update_catalog(begin).await.map_err(|error| error.to_string())?;
+    crash_point("format:begun");
+    match fs {
+        // A discard frees nothing on a new disk, and a thin volume would be read in full.
+        "ext4" => run("mkfs.ext4", &["-q", "-F", "-e", "remount-ro", "-E", "nodiscard"], &link).await?,
+        "xfs" => run("mkfs.xfs", &["-q", "-f", "-K"], &link).await?,
+        _ => return Err(format!("the file system {fs} is not supported")),
+    }
+    let synced = tokio::time::timeout(PROGRAM_TIMEOUT, sync_device(&link)).await;
+    synced.unwrap_or(Err(FileSystemError::TimedOut)).map_err(|error| error.to_string())
+}
+
+/// Removes the block device that was attached for mkfs, also after a crash.
+pub(super) async fn detach_format_device(run_dir: &Path, name: &str) -> Result<(), String> {
+    let directory = format_directory(run_dir, name);
+    if !directory.exists() {
+        return Ok(());
+    }
+    let detached = device(run_dir, name)?.detach().await.map_err(|why| why.reason);
+    detached
+        .and_then(|()| fs::remove_dir_all(&directory).map_err(|error| error.to_string()))
+        .map_err(|why| format!("cannot detach the device that was used to format {name}: {why}"))
+}
+
+/// Grows the mounted file system to the volume's size.
+pub(super) async fn grow(task: &VolumeTask, state: &ClusterState, size: u64) -> Result<(), Unfinished> {
+    let (node, name) = (&task.node, &task.name);
+    let (running, bytes) = serving(node, name).await?;
+    let mount = state.catalog().volumes.get(name).and_then(|volume| volume.mount.as_ref());
+    let mount = mount.filter(|_| bytes >= size).ok_or(Unfinished::Waiting)?;
+    let (run_dir, resource) = (absolute(node.run_dir()), name.clone());
+    let Some((device, directory)) = blocking(move || Ok(mounted_at(&run_dir, &resource))).await? else {
+        return Err(format!("the file system of {name} grows when it is mounted at {}", mount.directory).into());
+    };
+    if device_bytes(&device) < size {
+        let warning = local_devices::grow(node.run_dir(), &running, 0).await;
+        if device_bytes(&device) < size {
+            return Err(warning.map_or(Unfinished::Waiting, Unfinished::Failed));
+        }
+    }
+    let grown = match mount.fs.as_str() {
+        "xfs" => run("xfs_growfs", &["-d"], &directory).await,
+        _ => run("resize2fs", &[], &device).await,
+    };
+    Ok(grown.map_err(|why| format!("cannot grow the file system of {name}: {why}"))?)
+}
+
+/// Returns the size of a block device without opening it, or 0 if it is gone.
+fn device_bytes(device: &Path) -> u64 {
+    let path = Path::new("/sys/class/block").join(device.file_name().unwrap_or_default()).join("size");
+    fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<u64>().ok()).unwrap_or(0) * SECTOR_BYTES
+}
+
+async fn run(name: &str, options: &[&str], target: &Path) -> Result<(), String> {
+    let words = [name].into_iter().chain(options.iter().copied()).map(OsStr::new).chain([target.as_os_str()]);
+    let program = Program {
+        path: "/usr/bin/env".into(),
+        arguments: words.map(OsStr::to_owned).collect(),
+        environment: vec![("PATH".into(), "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into())],
+        input: Vec::new(),
+    };
+    let result = program::run(program, PROGRAM_TIMEOUT).await.map_err(|error| format!("cannot run {name}: {error}"))?;
+    match result.ending {
+        ProgramExit::Exited(0) => Ok(()),
+        ProgramExit::TimedOut => Err(format!("{name} did not finish within an hour")),
+        _ => {
+            // After its error, a program may print a page of usage text.
+            let errors = String::from_utf8_lossy(&result.errors);
+            Err(format!("{name} failed: {}", single_line(&errors.lines().take(3).collect::<Vec<_>>().join(" "))))
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! The files that a node keeps about its catalog volumes, in `STATE/volumes`. All functions block.
+//!
+//! ```text
+//!   NAME.res        the definition, which takes precedence over the user's configuration
+//!   NAME.disk       the id of the disk that the `drbd-minor-N.*` records describe
+//!   NAME.stopped    the command for which this node has stopped the volume, until it learns the outcome
+//!   NAME.res.kept   the last definition of a volume that has left the catalog while its disk still exists
+//! ```
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::definition::MEMBER_TLS_LINE;
+use crate::cluster::catalog::{Catalog, VolumeCopy};
+use crate::daemon::host::config_files;
+use crate::daemon::member;
+use crate::daemon::node::Node;
+use crate::io::files;
+
+fn directory(state_dir: &Path) -> PathBuf {
+    state_dir.join("volumes")
+}
+
+fn path(state_dir: &Path, name: &str, extension: &str) -> PathBuf {
+    directory(state_dir).join(format!("{name}.{extension}"))
+}
+
+/// Returns the path of the definition, if `name` is a catalog volume with a copy on this node.
+pub(in crate::daemon) fn definition_path(node: &Node, name: &str) -> Option<PathBuf> {
+    let path = path(node.state_dir(), name, "res");
+    // The name can come from a client.
+    (!name.contains('/') && path.exists() && member::is_member(node)).then_some(path)
+}
+
+/// Returns the sorted names of the catalog volumes that have a definition on this node.
+pub(in crate::daemon) fn defined_names(node: &Node) -> Vec<String> {
+    let entries = fs::read_dir(directory(node.state_dir())).into_iter().flatten().flatten();
+    let name = |entry: fs::DirEntry| Some(entry.file_name().to_str()?.strip_suffix(".res")?.to_owned());
+    let mut names: Vec<String> = entries.filter_map(name).collect();
+    names.sort();
+    if names.is_empty() || member::is_member(node) { names } else { Vec::new() }
+}
+
+/// Whether `name` is a catalog volume whose link uses the members' certificates.
+pub(super) fn uses_member_tls(node: &Node, name: &str) -> bool {
+    let text = definition_path(node, name).and_then(|path| fs::read_to_string(path).ok());
+    text.is_some_and(|text| text.lines().any(|line| line == MEMBER_TLS_LINE))
+}
+
+/// Makes `text` the definition of a volume. If the copy has a new disk, the records of the previous disk are removed
+/// first, because an attach would compare the new disk with them.
+pub(super) fn install(state_dir: &Path, name: &str, copy: &VolumeCopy, text: &str) -> Result<(), String> {
+    let [definition, disk] = ["res", "disk"].map(|extension| path(state_dir, name, extension));
+    let has = |path: &Path, text: &str| fs::read(path).is_ok_and(|found| found == text.as_bytes());
+    let id = format!("{}\n", copy.disk.id);
+    let write = || {
+        if !directory(state_dir).exists() {
+            fs::create_dir_all(directory(state_dir))?;
+            fs::File::open(state_dir)?.sync_all()?;
+        }
+        // An adopted disk keeps the records that it had.
+        if copy.disk.pool.is_some() && !has(&disk, &id) {
+            remove_records(state_dir, name, copy.minor)?;
+            files::replace(&disk, id.as_bytes())?;
+        }
+        // The definition can hold a shared secret.
+        if has(&definition, text) { Ok(()) } else { files::replace_privately(&definition, text.as_bytes()) }
+    };
+    write().map_err(|error| format!("cannot write {}: {error}", definition.display()))
+}
+
+/// Records that this node is about to confirm that `command` may replace or remove the disk of its definition.
+pub(super) fn mark_stopped(state_dir: &Path, name: &str, command: &str) -> Result<(), String> {
+    let marker = path(state_dir, name, "stopped");
+    if !path(state_dir, name, "res").exists() {
+        return Ok(());
+    }
+    files::replace(&marker, command.as_bytes()).map_err(|error| format!("cannot write {}: {error}", marker.display()))
+}
+
+/// Records that the definition shows the outcome of the command for which the volume was stopped.
+pub(super) fn clear_stopped(state_dir: &Path, name: &str) -> Result<(), String> {
+    let marker = path(state_dir, name, "stopped");
+    remove(&marker).map_err(|error| format!("cannot remove {}: {error}", marker.display()))
+}
+
+/// The command that may have replaced or removed the disk of a volume's definition without this node's knowledge.
+pub(in crate::daemon) fn stopped_for(node: &Node, name: &str) -> Option<String> {
+    definition_path(node, name).and_then(|_| fs::read_to_string(path(node.state_dir(), name, "stopped")).ok())
+}
+
+/// Withdraws the definition of a volume that has no copy on this node, if there is one.
+pub(super) fn uninstall(state_dir: &Path, node: &str, name: &str, catalog: &Catalog) -> Result<(), String> {
+    let [definition, disk, kept] = ["res", "disk", "res.kept"].map(|extension| path(state_dir, name, extension));
+    if !definition.exists() {
+        return Ok(());
+    }
+    let resource = config_files::load(Some(&definition)).ok().and_then(|config| config.resolve(name, node).ok());
+    let volume = resource.and_then(|resource| resource.volumes.into_iter().next());
+    let is_discarded = |path: &str| catalog.tombstones.values().any(|it| it.node == node && it.disk.path == path);
+    let is_minor_reused =
+        |minor: u32| catalog.volumes.values().filter_map(|it| it.host(node)).any(|copy| copy.minor == minor);
+    let withdraw = || match volume {
+        Some(volume) if volume.disk.as_deref().is_none_or(|path| is_discarded(path) || !Path::new(path).exists()) => {
+            if disk.exists() && !is_minor_reused(volume.minor) {
+                remove_records(state_dir, name, volume.minor)?;
+            }
+            remove(&disk).and_then(|()| remove(&definition))
+        }
+        _ => remove(&disk).and_then(|()| fs::rename(&definition, &kept)),
+    };
+    withdraw().map_err(|error| format!("cannot remove {}: {error}", definition.display()))
+}
+
+/// Whether this machine has attached a disk of the pool, as opposed to one that has replaced it.
+pub(super) fn has_used_pool(state_dir: &Path, node: &str, pool: &str, catalog: &Catalog) -> bool {
+    let copies = catalog.volumes.values().filter_map(|volume| volume.copies.get(node));
+    let mut in_pool = copies.filter(|copy| copy.disk.pool.as_deref() == Some(pool));
+    in_pool.any(|copy| state_dir.join(format!("drbd-minor-{}.lkbd", copy.minor)).exists())
+}
+
+/// Durably removes what the state directory records about the disk that was attached under this minor.
+fn remove_records(state_dir: &Path, name: &str, minor: u32) -> io::Result<()> {
+    let prefix = format!("drbd-minor-{minor}.");
+    let mut has_removed = false;
+    for entry in fs::read_dir(state_dir)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(&prefix) {
+            remove(&entry.path())?;
+            has_removed = true;
+        }
+    }
+    remove(&state_dir.join("generations").join(format!("{name}.0")))?;
+    if has_removed { fs::File::open(state_dir)?.sync_all() } else { Ok(()) }
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::catalog::DiskId;
+
+    fn copy(id: u64, pool: Option<&str>) -> VolumeCopy {
+        let mut copy = VolumeCopy::default();
+        (copy.minor, copy.disk.id, copy.disk.pool) = (7, DiskId(id), pool.map(str::to_owned));
+        copy
+    }
+
+    #[test]
+    fn records_of_a_minor_are_removed_only_for_a_new_pool_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let [record, other] = ["drbd-minor-7.label", "drbd-minor-70.label"].map(|name| dir.path().join(name));
+        fs::write(&other, "").unwrap();
+        let pool = Some("default");
+        for (copy, stays) in
+            [(copy(1, None), true), (copy(2, pool), false), (copy(2, pool), true), (copy(3, pool), false)]
+        {
+            fs::write(&record, "").unwrap();
+            install(dir.path(), "data", &copy, "text").unwrap();
+            assert_eq!((record.exists(), other.exists()), (stays, true), "{copy:?}");
+        }
+    }
+
+    #[test]
+    fn definition_is_kept_only_while_its_disk_exists() {
+        for has_disk in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let disk = dir.path().join("disk");
+            if has_disk {
+                fs::write(&disk, "").unwrap();
+            }
+            let text = format!(
+                "resource data {{ device minor 7; disk \"{}\"; meta-disk internal;
+                 on a {{ address 192.0.2.1:7788; }} on b {{ address 192.0.2.2:7788; }} }}",
+                disk.display()
+            );
+            install(dir.path(), "data", &copy(1, Some("default")), &text).unwrap();
+            uninstall(dir.path(), "a", "data", &Catalog::default()).unwrap();
+            let left: Vec<_> = fs::read_dir(directory(dir.path())).unwrap().map(|it| it.unwrap().file_name()).collect();
+            assert_eq!(left, &["data.res.kept"][..usize::from(has_disk)]);
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Makes this node's disks and running resources match the volumes in the cluster's catalog.
+//!
+//! ```text
+//!   catalog ──► reconciler ──► steps ──► pools, file_system      the result goes back into the catalog
+//!                   └──► definition ──► files ──► start          the cluster manager starts and stops the resource
+//! ```
+//!
+//! Every step can be repeated, so the daemon can be killed anywhere. Not here: which step is due (`cluster::catalog`),
+//! and the commands (`storage_commands`).
+
+pub(in crate::daemon) mod clients;
+pub(in crate::daemon) mod definition;
+mod file_system;
+mod files;
+mod reconciler;
+mod start;
+mod steps;
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::cluster::catalog::DiskId;
+use crate::daemon::node::Node;
+use crate::daemon::resources::resource_locks::ResourceLocks;
+use crate::io::task::spawn_blocking;
+
+pub(in crate::daemon) use files::{defined_names, definition_path, stopped_for};
+pub(in crate::daemon) use reconciler::run;
+pub(in crate::daemon) use start::{before_start, link_tls};
+
+/// What this node knows about its catalog volumes beyond the log.
+#[derive(Debug, Default)]
+pub(in crate::daemon) struct LocalVolumes {
+    problems: Mutex<BTreeMap<String, String>>,
+    build_percents: Mutex<BTreeMap<String, u8>>,
+    /// The disk with which each volume was last started. `None` if the catalog did not allow that start.
+    last_starts: Mutex<BTreeMap<String, Option<DiskId>>>,
+    /// Serializes the work on each disk. That work blocks, so it can outlive the manager that began it.
+    disk_locks: ResourceLocks,
+    /// The removals that have begun, and whose result has not been collected.
+    removals: Mutex<BTreeMap<DiskId, steps::Removal>>,
+    pub(in crate::daemon) pool_calls: super::pools::PoolCalls,
+    clients: clients::Registries,
+}
+
+/// Returns the last error of a step that this node is retrying.
+pub(in crate::daemon) fn problem(node: &Node, name: &str) -> Option<String> {
+    let problem = lock(&node.volumes.problems).get(name).cloned();
+    problem.or_else(|| super::snapshots::resync_problem(node, name))
+}
+
+/// Returns the progress of the disk that this node is copying for a volume.
+pub(in crate::daemon) fn percent(node: &Node, name: &str) -> Option<u8> {
+    lock(&node.volumes.build_percents).get(name).copied()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs work that blocks on a thread of its own.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
+    let result = spawn_blocking(work).await;
+    result.unwrap_or_else(|_| Err(crate::daemon::host::error::RequestError::Interrupted.to_string()))
+}

@@ -1,0 +1,162 @@
+//! Prepares the start of a catalog volume, and applies a changed definition to a running one.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::{blocking, definition, files, lock};
+use crate::cluster::catalog::VolumeCopy;
+use crate::cluster::state::ClusterState;
+use crate::control::Verb;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::member::{self, cluster_error};
+use crate::daemon::node::Node;
+use crate::daemon::resources::{adjust, automatic_options};
+use crate::daemon::settings;
+use crate::daemon::storage::pools::PoolStorage;
+use crate::engine::offline::{MetadataLocation, check_resize};
+use crate::engine::{LinkTls, has_abandoned_requests};
+use crate::io::task::spawn_blocking;
+use crate::manager::joining::read_member_tls;
+use crate::metadata::layout::Placement;
+
+/// How long a start waits for this member to apply the entry that the leader planned it from.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a start waits for the check of a disk that may hang.
+const RESIZE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Writes the definition of a catalog volume and makes its disk ready. Does nothing for any other resource. The caller
+/// holds the resource's lock.
+pub(in crate::daemon) async fn before_start(node: &Node, name: &str) -> Result<(), RequestError> {
+    let is_listed = node.try_manager().is_some_and(|it| it.consensus().latest().catalog().volumes.contains_key(name));
+    if !is_listed && files::definition_path(node, name).is_none() {
+        return Ok(());
+    }
+    lock(&node.volumes.last_starts).insert(name.to_owned(), None);
+    let state = state_that_allows_start(node, name).await?;
+    let copy = local_copy(&state, node, name).cloned();
+    if let Some(copy) = &copy {
+        lock(&node.volumes.last_starts).insert(name.to_owned(), Some(copy.disk.id));
+    } else {
+        lock(&node.volumes.last_starts).remove(name);
+    }
+    write_definition(node, &state, name).await.map_err(cluster_error)?;
+    let Some(copy) = copy.filter(|copy| !copy.disk.path.is_empty() && node.find(name).is_none()) else { return Ok(()) };
+    let location = MetadataLocation { path: PathBuf::from(&copy.disk.path), placement: Placement::Internal };
+    if has_abandoned_requests(&location.path) {
+        // The disk still hangs, and the volume starts without it.
+        return Ok(());
+    }
+    if let Some(pool) = &copy.disk.pool {
+        let pool = PoolStorage::open(node.state_dir(), state.catalog(), pool).map_err(cluster_error)?;
+        let disk = copy.disk.clone();
+        blocking(move || pool.activate(&disk)).await.map_err(cluster_error)?;
+    }
+    // After an interrupted grow the metadata is still at the old end, and an attach would find no room for the new size.
+    if copy.disk.meta_disk.is_none() {
+        let state_dir = node.state_dir().to_owned();
+        let check = spawn_blocking(move || drop(check_resize(&location, &state_dir, copy.minor, false)));
+        // If the disk is unusable, the attach reports why. It also waits for the lock that the check holds.
+        let _ = tokio::time::timeout(RESIZE_CHECK_TIMEOUT, check).await;
+    }
+    Ok(())
+}
+
+/// Waits for a current state in which the volume may run here, or is not in the catalog. An older state could name a
+/// disk that has since become a snapshot.
+async fn state_that_allows_start(node: &Node, name: &str) -> Result<Arc<ClusterState>, RequestError> {
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    loop {
+        let message = match node.try_manager().and_then(|manager| manager.current_state()) {
+            Some(state) if state.catalog().volumes.get(name).is_none_or(|it| it.may_run_on(node.name())) => {
+                return Ok(state);
+            }
+            Some(_) => format!("{name} has no copy on this node, or an operation needs it stopped here"),
+            None => format!("cannot start {name}: this node has no quorum, so its definition may be outdated"),
+        };
+        if Instant::now() >= deadline {
+            return Err(cluster_error(message));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The record of this node's copy, or of this node as a diskless host.
+pub(super) fn local_copy<'a>(state: &'a ClusterState, node: &Node, name: &str) -> Option<&'a VolumeCopy> {
+    state.catalog().volumes.get(name)?.host(node.name())
+}
+
+/// Writes or withdraws the definition file. The caller holds the resource's lock.
+async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) -> Result<(), String> {
+    let (state_dir, own_name) = (node.state_dir().to_owned(), node.name().to_owned());
+    let (state, name) = (Arc::clone(state), name.to_owned());
+    blocking(move || {
+        let volume = state.catalog().volumes.get(&name);
+        match volume.and_then(|volume| Some((volume, volume.host(&own_name)?))) {
+            Some((volume, copy)) => {
+                let text = definition::render(&state, &name, &definition::with_resync_handlers(&name, volume));
+                files::install(&state_dir, &name, copy, &text)
+            }
+            None => files::uninstall(&state_dir, &own_name, &name, state.catalog()),
+        }?;
+        let is_stopped = volume.is_some_and(|it| it.host(&own_name).is_some() && !it.may_run_on(&own_name));
+        if is_stopped { Ok(()) } else { files::clear_stopped(&state_dir, &name) }
+    })
+    .await
+}
+
+/// Brings the definition file up to date, and gives the running resource its new size limit, options and addresses.
+pub(super) async fn update_definition(node: &Node, name: &str) -> Result<(), String> {
+    let out = ReplySink::discarding();
+    let _guard = node.resource_locks.acquire(name, Verb::Adjust, &out).await;
+    // Read the state under the lock, so that it is not older than that of a start that has just finished.
+    let Some(state) = node.try_manager().and_then(|manager| manager.current_state()) else {
+        return Err("this node has no quorum".into());
+    };
+    write_definition(node, &state, name).await?;
+    if local_copy(&state, node, name).is_none() {
+        return Ok(());
+    }
+    adjust_running(node, name, &out).await.map_err(|error| format!("cannot apply the definition of {name}: {error}"))
+}
+
+async fn adjust_running(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
+    let Some(running) = node.find(name).filter(|running| !running.is_finished()) else { return Ok(()) };
+    let config = node.config_for(name)?;
+    // Options that an operator has set on this node with `net-options` and the like stay in effect.
+    let config = config.with(name, &running.overrides()).unwrap_or(config);
+    let (now, mut wanted) = (running.resource(), node.resolve(&config, name)?);
+    automatic_options::apply(node, &config, &running)?;
+    // An adopted volume may have been started with a device name, which the catalog does not keep.
+    for (wanted, now) in wanted.volumes.iter_mut().zip(&now.volumes) {
+        wanted.device_name.clone_from(&now.device_name);
+    }
+    // What needs a restart applies from the next start.
+    if now == wanted || adjust::needs_restart(&now, &wanted).is_some() {
+        return Ok(());
+    }
+    if adjust::have_addresses_changed(&now, &wanted) {
+        running.on_resized(0, wanted.volumes.first().map_or(0, |volume| volume.options.size_sectors));
+        adjust::run_plan(node, &config, &adjust::compare(node, wanted.clone()).await?, out).await?;
+    }
+    let attached = adjust::attached(&running.status().await?, &wanted);
+    adjust::apply_options(&running, &wanted, &settings::extended_settings(&wanted, [0; 32])?, &attached).await
+}
+
+/// Returns the certificates for a resource's link: those of `--link-tls-certificates`, or else this member's. A volume
+/// that was created with TLS always uses the member's.
+pub(in crate::daemon) fn link_tls(node: &Node, name: &str) -> Option<watch::Receiver<LinkTls>> {
+    node.certificates.link().filter(|_| !files::uses_member_tls(node, name)).or_else(|| {
+        let (client, server) = match node.try_manager() {
+            Some(manager) => manager.member_tls(),
+            None => read_member_tls(&member::directory(node)).ok()?,
+        };
+        // A member's certificate changes only while its volumes are down.
+        Some(watch::channel(LinkTls { client, server }).1)
+    })
+}

@@ -1,0 +1,309 @@
+//! Performs the steps that the catalog assigns to this node. Each can be repeated after a crash.
+
+use std::fs::File;
+use std::io::{Seek, SeekFrom};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use super::reconciler::VolumeTask;
+use super::{blocking, file_system, files, lock};
+use crate::cluster::catalog::{Disk, Source, Step, StepResult, StoppedDisk, Volume};
+use crate::cluster::state::ClusterState;
+use crate::control::Verb;
+use crate::control::status::PeerStatus;
+use crate::daemon::host::crash_point::crash_point;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::node::{Node, ShutdownPhase};
+use crate::daemon::resources::local_devices;
+use crate::daemon::resources::running::RunningResource;
+use crate::daemon::settings;
+use crate::daemon::storage::pools::{
+    Contents, HungPool, PoolStorage, RESPONSE_TIMEOUT, adopted_disk_bytes, disk_bytes,
+};
+use crate::daemon::storage::snapshots;
+use crate::engine::has_abandoned_requests;
+use crate::engine::offline::{MetadataLocation, create_initial_md, read_stopped_disk};
+use crate::io::clock;
+use crate::io::task::{spawn, spawn_blocking};
+use crate::model::state::{ConnectionState, Role};
+use crate::model::units::SECTOR_BYTES;
+use crate::replica::event::Command;
+
+/// The bitmap slots on a new disk of a multi-copy volume: one for each other copy. [`disk_bytes`] leaves room for them.
+const MULTI_COPY_SLOTS: u32 = 4;
+
+/// How long the other steps of a volume wait for the removal of a disk, whose pool may hang.
+const REMOVAL_WAIT: Duration = Duration::from_millis(500);
+
+/// The removal of a disk, which runs in a task of its own.
+pub(super) type Removal = JoinHandle<Result<(), Unfinished>>;
+
+/// Why a step has no result yet. It is tried again in both cases.
+#[derive(Debug)]
+pub(super) enum Unfinished {
+    /// The step waits for something that is in progress.
+    Waiting,
+    /// The step has failed, for a reason that an operator may have to fix.
+    Failed(String),
+}
+
+impl From<String> for Unfinished {
+    fn from(problem: String) -> Self {
+        Self::Failed(problem)
+    }
+}
+
+/// Returns the name of a step, for the log and for crash points.
+pub(super) fn label(step: &Step) -> &'static str {
+    match step {
+        Step::RemoveDisk { .. } => "remove-disk",
+        Step::BuildDisk { .. } => "build-disk",
+        Step::ExtendDisk { .. } => "extend-disk",
+        Step::ConfirmStopped { .. } => "confirm-stopped",
+        Step::InspectStoppedDisk { .. } => "inspect-stopped-disk",
+        Step::CheckDisk { .. } => "check-disk",
+        Step::Resize { .. } => "resize",
+        Step::Format { .. } => "format",
+        Step::GrowFileSystem { .. } => "grow-file-system",
+        _ => "unknown-step",
+    }
+}
+
+/// Performs one step. A failure that undoes the operation is a result; any other is an error.
+pub(super) async fn perform(
+    task: &VolumeTask,
+    state: &Arc<ClusterState>,
+    step: &Step,
+) -> Result<StepResult, Unfinished> {
+    let failed = |reason| StepResult::Failed { reason };
+    if let Step::BuildDisk { disk, .. } | Step::ExtendDisk { disk, .. } = step
+        && let Err(hung) = require_responsive_pool(&task.node, state, disk).await
+    {
+        return Ok(failed(hung.to_string()));
+    }
+    match step.clone() {
+        Step::BuildDisk { operation, disk, source, size, generation } => {
+            let built = build(task, state, disk, NewContents { operation, source, size, generation }).await;
+            return Ok(built.map_or_else(failed, |path| StepResult::Built { path }));
+        }
+        Step::ExtendDisk { disk, size, .. } => {
+            return Ok(extend(task, state, disk, size).await.map_or_else(failed, |()| StepResult::Done));
+        }
+        Step::InspectStoppedDisk { .. } => {
+            confirm_stopped(&task.node, state, &task.name).await?;
+            return Ok(inspect(&task.node, &task.name)
+                .await
+                .map_or_else(failed, |disk| StepResult::Inspected { disk }));
+        }
+        Step::CheckDisk { disk } => {
+            if !exists(task, state, disk).await? {
+                return Ok(StepResult::DiskMissing);
+            }
+        }
+        Step::RemoveDisk { disk } => remove(task, state, disk).await?,
+        Step::ConfirmStopped { .. } => {
+            confirm_stopped(&task.node, state, &task.name).await?;
+            // The commit must know every client that the stop has disconnected.
+            let manager = task.manager()?;
+            super::clients::record(&task.node, &manager).await.map_err(|error| error.to_string())?;
+        }
+        Step::Resize { size } => resize(&task.node, state, &task.name, size).await?,
+        Step::Format { fs } => file_system::format(task, &fs).await?,
+        Step::GrowFileSystem { size } => file_system::grow(task, state, size).await?,
+        _ => return Err(format!("this version cannot perform the step {step:?}").into()),
+    }
+    Ok(StepResult::Done)
+}
+
+/// Runs blocking work on a disk that shimai has created, with its pool.
+async fn in_pool<T: Send + 'static>(
+    node: &Node,
+    state: &Arc<ClusterState>,
+    disk: Disk,
+    work: impl FnOnce(&PoolStorage, &Disk) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let guard = node.volumes.disk_locks.acquire(&disk.id.to_string(), Verb::Adjust, &ReplySink::discarding()).await;
+    let (state_dir, state) = (node.state_dir().to_owned(), Arc::clone(state));
+    blocking(move || {
+        let _guard = guard;
+        let pool = disk.pool.as_ref().ok_or_else(|| format!("{} was not created by shimai", disk.path))?;
+        work(&PoolStorage::open(&state_dir, state.catalog(), pool)?, &disk)
+    })
+    .await
+}
+
+/// Fails if the pool of a disk does not complete a write. A step that blocked on it would keep the volume busy.
+async fn require_responsive_pool(node: &Arc<Node>, state: &ClusterState, disk: &Disk) -> Result<(), HungPool> {
+    let pool = disk.pool.clone().unwrap_or_default();
+    // The step reports an unknown pool.
+    let Ok(storage) = PoolStorage::open(node.state_dir(), state.catalog(), &pool) else { return Ok(()) };
+    let (node, name) = (Arc::clone(node), pool.clone());
+    let test = spawn_blocking(move || node.volumes.pool_calls.run(&name, clock::now(), || storage.await_test_write()));
+    timeout(RESPONSE_TIMEOUT, test).await.ok().and_then(Result::ok).unwrap_or(Err(HungPool { pool }))
+}
+
+/// What a new disk is to hold, and the operation that wants it.
+struct NewContents {
+    operation: u64,
+    source: Source,
+    size: u64,
+    generation: u64,
+}
+
+async fn build(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, new: NewContents) -> Result<String, String> {
+    let NewContents { operation, source, size, generation } = new;
+    let (node, name, states) = (Arc::clone(&task.node), task.name.clone(), task.manager()?.consensus().state());
+    let is_multi_copy = state.catalog().volumes.get(&name).is_some_and(Volume::will_be_multi_copy);
+    let slots = if is_multi_copy { MULTI_COPY_SLOTS } else { 1 };
+    in_pool(&task.node, state, disk, move |pool, disk| {
+        let (contents, total) = match &source {
+            Source::Snapshot { disk, bytes } => (Contents::CopyOf { disk, bytes: *bytes }, *bytes),
+            _ => (Contents::Blank, size),
+        };
+        let progress = |copied: u64| {
+            let percent = (copied.saturating_mul(100) / total.max(1)).min(100);
+            lock(&node.volumes.build_percents).insert(name.clone(), u8::try_from(percent).unwrap_or(100));
+            let state = Arc::clone(&states.borrow());
+            let current = state.catalog().volumes.get(&name).and_then(|volume| volume.operation.as_ref());
+            current.is_some_and(|it| it.id == operation) && *node.shutdown_phase.borrow() == ShutdownPhase::NotRequested
+        };
+        // A disk without a generation is Inconsistent, so a resync fills it.
+        let generation = (source != Source::Peer).then_some(generation);
+        let mut write_metadata = |path: &Path| {
+            crash_point("build:allocated");
+            create_initial_md(path, size, generation, slots).map_err(|error| error.to_string())?;
+            crash_point("build:prepared");
+            Ok(())
+        };
+        let built = pool.build(disk, disk_bytes(size), contents, &progress, &mut write_metadata);
+        lock(&node.volumes.build_percents).remove(&name);
+        built
+    })
+    .await
+}
+
+async fn extend(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, size: u64) -> Result<(), String> {
+    if disk.pool.is_some() {
+        return in_pool(&task.node, state, disk, move |pool, disk| pool.extend(disk, disk_bytes(size))).await;
+    }
+    blocking(move || {
+        let (path, needed) = (&disk.path, if disk.meta_disk.is_some() { size } else { adopted_disk_bytes(size) });
+        match File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0))) {
+            Ok(bytes) if bytes >= needed => Ok(()),
+            Ok(bytes) => Err(format!(
+                "{path} has {bytes} bytes, and shimai does not extend an adopted disk; extend it to {needed} bytes first"
+            )),
+            Err(error) => Err(format!("cannot read the size of {path}: {error}")),
+        }
+    })
+    .await
+}
+
+async fn exists(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<bool, String> {
+    if let Some(pool) = &disk.pool {
+        // On a machine that has only lost its cluster log, a missing pool may be unmounted, and must not be set up again.
+        let is_new = !files::has_used_pool(task.node.state_dir(), task.node.name(), pool, state.catalog());
+        let check = move |pool: &PoolStorage, disk: &Disk| {
+            if is_new {
+                pool.set_up()?;
+            }
+            pool.exists(disk)
+        };
+        return in_pool(&task.node, state, disk, check).await;
+    }
+    blocking(move || Path::new(&disk.path).try_exists().map_err(|error| format!("{}: {error}", disk.path))).await
+}
+
+async fn remove(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<(), Unfinished> {
+    if snapshots::is_busy(&task.node, disk.id) {
+        return Err(Unfinished::Waiting);
+    }
+    // After `volume delete --keep-disks`, a resource of any name can use a disk of a pool.
+    let uses_it = |running: Arc<RunningResource>| {
+        running.resource().volumes.iter().any(|volume| volume.disk.as_ref() == Some(&disk.path))
+    };
+    if let Some(user) = task.node.names().into_iter().find(|name| task.node.find(name).is_some_and(uses_it)) {
+        return Err(format!("cannot remove {}: {user} is still up on this node", disk.path).into());
+    }
+    let (id, node, state) = (disk.id, Arc::clone(&task.node), Arc::clone(state));
+    let begun = lock(&task.node.volumes.removals).remove(&id);
+    let wait = if begun.is_some() { Duration::ZERO } else { REMOVAL_WAIT };
+    let mut removal = begun.unwrap_or_else(|| {
+        spawn(async move { in_pool(&node, &state, disk, PoolStorage::remove).await.map_err(Unfinished::Failed) })
+    });
+    let Ok(ended) = timeout(wait, &mut removal).await else {
+        lock(&task.node.volumes.removals).insert(id, removal);
+        return Err(Unfinished::Waiting);
+    };
+    ended.unwrap_or(Err(Unfinished::Waiting))
+}
+
+/// Succeeds once the scheduler has stopped the resource. The lock excludes a start that is in progress, and
+/// `before_start` refuses any later one.
+async fn confirm_stopped(node: &Node, state: &ClusterState, name: &str) -> Result<(), Unfinished> {
+    let _guard = node.resource_locks.acquire(name, Verb::Down, &ReplySink::discarding()).await;
+    if node.find(name).is_some() {
+        return Err(Unfinished::Waiting);
+    }
+    // The operation can be committed while this node is down, and `cluster promote --alone` must know that.
+    let operation = state.catalog().volumes.get(name).and_then(|volume| volume.operation.as_ref());
+    let Some(command) = operation.map(|operation| operation.kind.command()) else { return Ok(()) };
+    let (state_dir, name) = (node.state_dir().to_owned(), name.to_owned());
+    // The marker only feeds a warning, and a full disk must not keep `volume delete` from freeing space.
+    if let Err(error) = blocking(move || files::mark_stopped(&state_dir, &name, command)).await {
+        tracing::warn!("{error}");
+    }
+    Ok(())
+}
+
+/// Reads the metadata of the copy of a volume that is stopped.
+async fn inspect(node: &Node, name: &str) -> Result<StoppedDisk, String> {
+    let resource = node.config_for(name).and_then(|config| node.resolve(&config, name)).map_err(|it| it.to_string())?;
+    let location = resource.volumes.first().and_then(|volume| {
+        let paths = settings::backing_paths(volume)?;
+        Some(MetadataLocation {
+            path: paths.metadata.unwrap_or(paths.data),
+            placement: settings::placement(&volume.meta),
+        })
+    });
+    let location = location.ok_or("the volume has no disk on this node")?;
+    if has_abandoned_requests(&location.path) {
+        return Err("the disk hangs; run the command again when its copy has left the in-sync set".into());
+    }
+    let mut disk = StoppedDisk::default();
+    (disk.generation, disk.is_clean) =
+        blocking(move || read_stopped_disk(&location).map_err(|it| it.to_string())).await?;
+    Ok(disk)
+}
+
+/// Returns the resource and its size in bytes, once this node serves it.
+pub(super) async fn serving(node: &Node, name: &str) -> Result<(Arc<RunningResource>, u64), Unfinished> {
+    let running = node.find(name).ok_or(Unfinished::Waiting)?;
+    let status = running.status().await.map_err(|error| error.to_string())?;
+    let volume = status.volumes.first().filter(|_| status.role == Role::Primary).ok_or(Unfinished::Waiting)?;
+    Ok((running, volume.size_sectors * SECTOR_BYTES))
+}
+
+async fn resize(node: &Node, state: &ClusterState, name: &str, size: u64) -> Result<(), Unfinished> {
+    let has_copy = |peer: &str| state.catalog().volumes.get(name).is_some_and(|it| it.copies.contains_key(peer));
+    let (running, bytes) = serving(node, name).await?;
+    if bytes < size {
+        let peers = running.status().await.map_err(|error| error.to_string())?.peers;
+        let is_awaited = |peer: &&PeerStatus| peer.connection < ConnectionState::Connected && has_copy(&peer.name);
+        if let Some(peer) = peers.iter().find(is_awaited) {
+            return Err(format!("{name} grows when the copy on {} is connected again", peer.name).into());
+        }
+        // Each copy zeroes the added range. A pair with a node of release 0.2.0 resyncs it instead.
+        let sectors = Some(size / SECTOR_BYTES);
+        let resize = Command::Resize { volume: 0, sectors, assume_peer_has_space: false, assume_clean: false };
+        running.command(resize).await.map_err(|error| format!("cannot resize {name}: {error}"))?;
+    }
+    if let Some(warning) = local_devices::grow(node.run_dir(), &running, 0).await {
+        tracing::warn!(resource = name, "{warning}");
+    }
+    Ok(())
+}
