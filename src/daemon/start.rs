@@ -19,18 +19,20 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::devices::{self, Devices};
 use super::member;
-use super::node::{Node, ShutdownPhase};
 use crate::control::replacement::HANDOVER_FILE;
 use crate::daemon::host::arguments::{Arguments, Invocation};
 use crate::daemon::host::certificates::Certificates;
 use crate::daemon::host::journald::{JournaldFormat, JournaldWriter};
 use crate::daemon::host::log_fields::EscapedFields;
 use crate::daemon::host::log_filter;
+use crate::daemon::host::node::ShutdownPhase;
 use crate::daemon::monitoring::telemetry;
+use crate::daemon::node::Node;
 use crate::daemon::resources::nbd_ports;
 use crate::daemon::resources::operate;
 use crate::daemon::transport::http::HttpServer;
 use crate::daemon::transport::server;
+use crate::daemon::{host, resources};
 use crate::engine::shared_port::SharedPort;
 use crate::io::task::{boxed, spawn};
 use crate::io::{backend, descriptor_limit, listeners, unix};
@@ -182,10 +184,9 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
         .build()
         .context("cannot start the control threads")?;
     let shared_port = runtime.block_on(async { nbd_shared_listen.map(SharedPort::open).transpose() })?;
-    let mut node = Node::new(arguments, name, certificates, activated_sockets);
-    node.shared_port = shared_port.as_ref().map(|port| port.address);
-    node.devices = Devices::new(device_front_end, Duration::from_secs(device_timeout))?;
-    let node = Arc::new(node);
+    let host = host::node::Node::new(arguments, name, certificates);
+    let resources = resources::node::Node::new(host, activated_sockets, shared_port.as_ref().map(|port| port.address));
+    let node = super::node::assemble(resources, Devices::new(device_front_end, Duration::from_secs(device_timeout))?);
     if let Some(port) = shared_port {
         let (tls, node) = (node.certificates.nbd(node.arguments()), Arc::clone(&node));
         runtime.spawn(boxed(port.serve(tls, Arc::new(move || node.export_sources()))));
@@ -210,7 +211,7 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     nbd_ports::reserve(&node).await;
     spawn(telemetry::export(Arc::clone(&node)));
     crate::daemon::resources::open_ports::warnings(&node).iter().for_each(|warning| tracing::warn!("{warning}"));
-    spawn(crate::daemon::monitoring::storage_reports::publish(Arc::clone(&node)));
+    spawn(crate::daemon::resources::storage_reports::publish(Arc::clone(&node)));
     spawn(feed_systemd_watchdog());
     let _device_socket = devices::listen(Arc::clone(&node))?;
     let server = spawn(server::serve(Arc::clone(&node), listener));

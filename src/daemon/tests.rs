@@ -10,14 +10,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
-use super::node::{Node, ShutdownPhase};
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
 use crate::control::{Request, Response, Verb, encode};
 use crate::daemon::host::arguments::Arguments;
+use crate::daemon::host::node::ShutdownPhase;
 use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::node::Node;
 use crate::daemon::resources::operate;
 use crate::daemon::transport::{server, verbs};
+use crate::daemon::{host, resources};
 use crate::engine::offline::{MetadataLocation, NewMetadata, create_md};
 use crate::io::block_file::{BlockFile, Mode};
 use crate::io::task::spawn;
@@ -59,15 +61,9 @@ impl Fixture {
         let run_dir = dir.path().to_string_lossy().into_owned();
         let command_line = ["shimaid", "--config", &config, "--run-dir", &run_dir];
         let arguments = Arguments::parse_from(command_line.iter().chain(options));
-        Self {
-            node: Arc::new(Node::new(
-                arguments,
-                name.into(),
-                crate::daemon::host::certificates::Certificates::default(),
-                Vec::new(),
-            )),
-            directory: dir,
-        }
+        let host = host::node::Node::new(arguments, name.into(), host::certificates::Certificates::default());
+        let resources = resources::node::Node::new(host, Vec::new(), None);
+        Self { node: super::node::assemble(resources, super::devices::Devices::default()), directory: dir }
     }
 
     async fn request(&self, request: Request) -> Reply {

@@ -38,6 +38,7 @@ const EXCLUDED_MODULES: &[&str] = &[
     "watch/runbook",
     // These write to the log or the network.
     "daemon/host/arguments",
+    "daemon/host/otlp",
     "daemon/transport/http",
     "daemon/monitoring/telemetry",
     "io/ring",

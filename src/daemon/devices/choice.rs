@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use super::node::Node;
 use super::{STEP_TIMEOUT, blocking};
-use crate::daemon::node::Node;
 use crate::io::backend::{self, Backend};
 use crate::io::capabilities::has_sys_admin;
 use crate::io::ublk::UblkSupport;

@@ -15,6 +15,7 @@
 
 mod choice;
 mod nbd;
+pub(super) mod node;
 mod requests;
 pub(super) mod resume;
 mod ublk;
@@ -30,8 +31,8 @@ use tokio::process::Child;
 use tokio::sync::watch;
 
 pub(super) use self::choice::would_use_fuse;
+use self::node::Node;
 pub(super) use self::requests::listen;
-use super::node::Node;
 use crate::daemon::resources::running::RunningResource;
 use crate::io::random::random_u64;
 use crate::io::task::{spawn, spawn_blocking};

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
+use super::node::Node;
 use super::{STEP_TIMEOUT, blocking, configure_queue};
-use crate::daemon::node::Node;
 use crate::daemon::resources::running::RunningResource;
 use crate::io::nbd_device::{self, NbdConnection, NbdDevice};
 use crate::manager::agents::{KernelDevice, open_export};

@@ -9,8 +9,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::choice::Drivers;
+use super::node::Node;
 use super::{Connection, STEP_TIMEOUT, blocking, ensure_timeout_process, nbd, ublk};
-use crate::daemon::node::Node;
 use crate::io::backend::Backend;
 use crate::io::task::spawn;
 use crate::io::unix;

@@ -14,15 +14,14 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::watch;
 
+use super::node::Node;
 use crate::cluster::controller::{CRASH_RESUME_TIMEOUT, REPLACEMENT_TIMEOUT, Resumption};
 use crate::control::Verb;
 use crate::control::replacement::HANDOVER_FILE;
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::member::manager_bridge;
-use crate::daemon::node::Node;
-use crate::daemon::resources::operate;
-use crate::engine::{Predecessor, ResumeFile, ResumeSpec};
+use crate::daemon::resources::{managed, operate};
+use crate::engine::{Predecessor, ResumeFile};
 use crate::io::clock;
 use crate::io::task::boxed;
 use crate::manager::agents::{KernelDevice, fail_devices, local_devices};
@@ -72,17 +71,8 @@ fn boot_id() -> String {
 /// The state of this daemon's takeover.
 #[derive(Debug, Default)]
 pub(in crate::daemon) struct Resumptions {
-    pending: Mutex<Pending>,
+    for_manager: Mutex<Option<Resumption>>,
     progress: watch::Sender<Progress>,
-}
-
-#[derive(Debug, Default)]
-struct Pending {
-    /// The promotions that the next start of each resource is to continue.
-    predecessors: BTreeMap<String, Predecessor>,
-    for_manager: Option<Resumption>,
-    /// The file that each resource was last started from.
-    configurations: BTreeMap<String, PathBuf>,
 }
 
 #[derive(Debug, Default)]
@@ -93,26 +83,13 @@ struct Progress {
 }
 
 impl Resumptions {
-    fn pending(&self) -> MutexGuard<'_, Pending> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// What the thread of a starting resource needs. Only its first start can continue a promotion.
-    pub(in crate::daemon) fn spec_for(&self, run_dir: &Path, name: &str, configuration: &Path) -> ResumeSpec {
-        let mut pending = self.pending();
-        pending.configurations.insert(name.to_owned(), configuration.to_owned());
-        let predecessor = pending.predecessors.remove(name);
-        ResumeSpec { path: ResumeFile::path(run_dir, name), configuration: configuration.to_owned(), predecessor }
-    }
-
-    /// The file that a running resource was started from.
-    pub(in crate::daemon) fn configuration_of(&self, name: &str) -> Option<PathBuf> {
-        self.pending().configurations.get(name).cloned()
+    fn for_manager(&self) -> MutexGuard<'_, Option<Resumption>> {
+        self.for_manager.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// What the first cluster manager of this daemon continues.
     pub(in crate::daemon) fn take_for_manager(&self) -> Option<Resumption> {
-        self.pending().for_manager.take()
+        self.for_manager().take()
     }
 
     fn has_failed(&self, name: &str) -> bool {
@@ -169,7 +146,7 @@ pub(in crate::daemon) async fn prepare(node: &Node) -> Takeover {
                 let ((outcome, receiver), deadline) = (unbounded_channel(), deadline_for(record.grant.is_some()));
                 resource.configuration = record.grant.is_none().then_some(configuration);
                 (resource.outcome, resource.deadline) = (Some(receiver), deadline);
-                node.resumptions.pending().predecessors.insert(name.clone(), Predecessor { record, deadline, outcome });
+                node.predecessors.insert(name.clone(), Predecessor { record, deadline, outcome });
             }
             None if was_primary || !handed.contains_key(name) => {
                 let why = "the previous daemon has left no record that it was the only Primary and had every write on its disks";
@@ -183,7 +160,7 @@ pub(in crate::daemon) async fn prepare(node: &Node) -> Takeover {
     }
     let is_planned = planned_deadline.is_some();
     if is_planned || !grants.is_empty() {
-        node.resumptions.pending().for_manager = Some(Resumption::new(is_planned, deadline_for(true), grants));
+        *node.resumptions.for_manager() = Some(Resumption::new(is_planned, deadline_for(true), grants));
     }
     node.resumptions.progress.send_replace(Progress { is_running: is_planned || !results.is_empty(), results });
     Takeover { is_planned, resources }
@@ -212,16 +189,14 @@ async fn take_over(node: Arc<Node>, mut resource: ResourceTakeover, is_planned: 
     let name = resource.name;
     let result = match promotion.unwrap_or_else(|_| Err(ResumeRefusal::TimedOut.to_string())) {
         Ok(Some(promotion)) => match node.require(&name) {
-            Ok(running) => {
-                crate::daemon::resources::local_devices::take_over(&node, &running, promotion, is_planned).await
-            }
+            Ok(running) => super::take_over(&node, &running, promotion, is_planned).await,
             Err(error) => Err(error.to_string()),
         },
         other => other.map(|_| ()),
     };
     if let Err(why) = &result {
         tracing::warn!(resource = name, "cannot take over from the previous daemon: {why}");
-        if node.resumptions.pending().predecessors.remove(&name).is_some() {
+        if node.predecessors.remove(&name).is_some() {
             let _ = std::fs::remove_file(ResumeFile::path(node.run_dir(), &name));
         }
         fail_devices(node.run_dir(), &name, None).await;
@@ -234,7 +209,7 @@ async fn take_over(node: Arc<Node>, mut resource: ResourceTakeover, is_planned: 
 /// Brings the resource up, and returns the id of its promotion if it has one that continues.
 async fn continue_promotion(node: &Arc<Node>, resource: &mut ResourceTakeover) -> Result<Option<u64>, String> {
     if let Some(configuration) = resource.configuration.clone() {
-        if manager_bridge::has_grants(node, &resource.name).await.is_some() {
+        if managed::has_grants(node, &resource.name).await.is_some() {
             return Err("the cluster manages the resource, but does not grant it".to_owned());
         }
         let (node, name) = (Arc::clone(node), resource.name.clone());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, ValueEnum, value_parser};
 
-use crate::daemon::monitoring::telemetry::OtlpEndpoint;
+use super::otlp::OtlpEndpoint;
 use crate::engine::{AllowedClient, NbdLimits};
 use crate::io::backend::{self, Preference};
 use crate::manager::agents::FrontEnd;

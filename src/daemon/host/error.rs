@@ -1,12 +1,15 @@
 //! The errors of admin requests, and their responses and exit codes.
 
+use std::io;
+use std::path::PathBuf;
+
 use crate::cluster::catalog::CatalogError;
 use crate::control::refusal::{ConfigurationRefusal, EXIT_FAILURE};
 use crate::control::{Response, Verb};
 use crate::engine::EngineError;
+use crate::metadata::superblock::SuperblockError;
 use crate::replica::refusal::{Code, Refusal};
 
-use crate::daemon::resources::generation_ids::ReadError;
 use crate::daemon::settings::SettingsError;
 
 /// The exit code for a usage error or an unknown resource.
@@ -205,6 +208,54 @@ impl RequestError {
                 Response::Failed { code: None, exit, sentence: message.clone(), next: next.clone() }
             }
             problem => Response::Failed { code: None, exit, sentence: problem.to_string(), next: None },
+        }
+    }
+}
+
+/// The reason why a superblock cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::daemon) enum ReadError {
+    /// The configuration gives the volume no disk on this node.
+    #[error("the volume has no disk on this node")]
+    NoDisk,
+    /// The disk cannot be opened or read.
+    #[error("{path}: {source}", path = path.display())]
+    Unreadable {
+        /// The path of the disk.
+        path: PathBuf,
+        /// The I/O error.
+        source: io::Error,
+    },
+    /// The disk is too small to hold metadata.
+    #[error("{path}: too small for metadata", path = path.display())]
+    TooSmall {
+        /// The path of the disk.
+        path: PathBuf,
+    },
+    /// The disk has no metadata, or metadata that must not be used.
+    #[error("{path}: {reason}", path = path.display())]
+    Unusable {
+        /// The path of the disk.
+        path: PathBuf,
+        /// Why the superblock was rejected.
+        reason: SuperblockError,
+    },
+    /// The thread that was reading the disk panicked or was cancelled.
+    #[error("reading the disk was aborted; see the daemon's log")]
+    Interrupted,
+}
+
+impl ReadError {
+    /// Whether the disk has no metadata at all, so that creating metadata would destroy none.
+    pub(in crate::daemon) fn is_missing(&self) -> bool {
+        matches!(self, Self::Unusable { reason, .. } if reason.is_absence())
+    }
+
+    /// The DRBD error code for this error.
+    pub(in crate::daemon) fn code(&self) -> ConfigurationRefusal {
+        match self {
+            Self::Unusable { .. } => ConfigurationRefusal::NoMetadata,
+            _ => ConfigurationRefusal::CannotOpenDisk,
         }
     }
 }

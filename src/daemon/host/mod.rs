@@ -10,4 +10,8 @@ pub(super) mod journald;
 pub(super) mod log_fields;
 pub(super) mod log_filter;
 pub(super) mod member_calls;
+pub(super) mod membership;
+pub(super) mod node;
+pub(super) mod otlp;
 pub(super) mod reply_sink;
+pub(super) mod volume_files;

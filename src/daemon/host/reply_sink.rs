@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::sync::mpsc;
 
-use crate::control::Response;
+use crate::control::{LINE_BYTES_MAX, Response};
 
 /// The number of output lines that are buffered for a client before the verb blocks.
 pub(in crate::daemon) const LINES_MAX: usize = 64;
@@ -56,5 +56,37 @@ impl ReplySink {
             return self.waited_for.lock().unwrap_or_else(PoisonError::into_inner).clone();
         }
         parts.join("; ")
+    }
+}
+
+/// The largest part of the view in one response. Escaping it again at most doubles it.
+const PART_BYTES_MAX: usize = LINE_BYTES_MAX / 4;
+
+/// Sends a value as JSON, in several parts if it is large.
+pub(in crate::daemon) async fn send_json(value: &(impl serde::Serialize + Sync), out: &ReplySink) {
+    let json = serde_json::to_string(value).expect("all keys are text");
+    for part in parts(&json, PART_BYTES_MAX) {
+        out.send(Response::Text(part.to_owned())).await;
+    }
+}
+
+/// Splits text into parts of at most `bytes_max` bytes, which must be at least the size of a character.
+fn parts(mut text: &str, bytes_max: usize) -> Vec<&str> {
+    let mut parts = Vec::new();
+    while let Some(end) = (1..=bytes_max.min(text.len())).rfind(|end| text.is_char_boundary(*end)) {
+        parts.push(&text[..end]);
+        text = &text[end..];
+    }
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_end_at_character_boundaries() {
+        assert_eq!(parts("ab日本c", 4), ["ab", "日", "本c"]);
+        assert_eq!(parts("ab", 4), ["ab"]);
     }
 }

@@ -7,14 +7,14 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::mpsc;
 
+use super::node::Node;
 use super::volume_definitions;
 use crate::cluster::catalog::CATALOG_LEVEL;
 use crate::daemon::host::member_calls::reply;
 use crate::daemon::monitoring::health;
-use crate::daemon::node::Node;
 use crate::daemon::resources::rollout::{ActiveRollouts, PhaseRequest};
 use crate::daemon::resources::{multi_copy, nbd_ports};
-use crate::daemon::service::storage_commands::{adopt, probe, users};
+use crate::daemon::storage::{adopt, probe, users};
 use crate::daemon::storage::{pools, schedules, snapshots};
 use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::consensus::MemberCall;
@@ -79,8 +79,8 @@ fn dispatch(node: Arc<Node>, request: Request, call: MemberCall, rollouts: &mut 
     use Request as R;
     match request {
         R::CatalogLevel => reply(call, Ok(CATALOG_LEVEL)),
-        R::Snapshot(question) => snapshots::serve_call(node, question, call),
-        R::Rollout(phase) => rollouts.serve_call(node, phase, call),
+        R::Snapshot(question) => snapshots::serve_call(Arc::clone(&node), question, call),
+        R::Rollout(phase) => rollouts.serve_call(Arc::clone(&node), phase, call),
         R::NbdPorts => in_task(async move { nbd_ports::send_table(&node, call).await }),
         R::Definition(name) => on_thread(move || call.answer(volume_definitions::reply(&node, &name))),
         R::PoolUsage(pool) => on_thread(move || reply(call, pools::measure(&node, &pool))),
@@ -96,7 +96,7 @@ fn dispatch(node: Arc<Node>, request: Request, call: MemberCall, rollouts: &mut 
         R::VolumeUsers(name) => {
             in_task(async move { reply(call, users::local(&node, &name).await.map_err(|error| error.message)) })
         }
-        R::VolumeHost(needs) => in_task(async move { reply(call, probe::local_host(node, needs).await) }),
+        R::VolumeHost(needs) => in_task(async move { reply(call, probe::local_host(Arc::clone(&node), needs).await) }),
         R::VolumeAdopt(name) => in_task(async move { reply(call, adopt::local_copy(&node, &name).await) }),
     }
 }

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
+use super::node::Node;
 use crate::cluster::controller::volumes::ReplicaEvent;
-use crate::control::{Request, Verb};
+use crate::control::Verb;
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::indices::{Indices, VolumeAction};
-use crate::daemon::node::Node;
 use crate::daemon::resources::operate;
 use crate::daemon::settings::ManagerLink;
 use crate::engine::ManagerEvent;
@@ -41,38 +41,6 @@ pub(in crate::daemon) async fn run(
             },
         }
     }
-}
-
-/// Whether grants control promotion of a resource. Returns `None` if the cluster manager neither runs it nor is about
-/// to.
-pub(in crate::daemon) async fn has_grants(node: &Node, resource: &str) -> Option<bool> {
-    let manager = node.manager.read().await.clone();
-    node.has_grants(resource).or_else(|| manager?.has_grants(resource))
-}
-
-/// Refuses a manual `up`, `down`, `primary` or `secondary` that would bypass the cluster manager.
-pub(in crate::daemon) async fn refuse_manual_command(
-    node: &Node,
-    request: &Request,
-    name: &str,
-) -> Result<(), RequestError> {
-    let is_running = node.has_grants(name).is_some();
-    let (what, next) = match (request.verb, has_grants(node, name).await) {
-        (Verb::Up, Some(_)) if !is_running => ("brings it up", format!("why {name}")),
-        (Verb::Down, Some(_)) if is_running => ("brings it down", format!("node standby {}", node.name())),
-        (Verb::Primary, Some(true)) if request.options.force && is_running && request.resource.is_some() => {
-            return Ok(());
-        }
-        (Verb::Primary | Verb::Secondary, Some(true)) => {
-            ("chooses its Primary", format!("resource move {name} NODE --promoted"))
-        }
-        (Verb::Invalidate, Some(true)) => {
-            return Ok(crate::daemon::service::storage_commands::check_invalidate(node, name)?);
-        }
-        _ => return Ok(()),
-    };
-    let message = format!("{name} is managed by the cluster, which {what}");
-    Err(RequestError::Cluster { message, is_usage: false, next: Some(next) })
 }
 
 fn start_request(

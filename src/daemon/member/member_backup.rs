@@ -10,7 +10,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::MemberFile;
+use crate::daemon::host::membership::MemberFile;
 use crate::io::files;
 
 /// The name of the copy in the member's directory.

@@ -19,11 +19,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use super::member_backup::IdentityBackup;
-use super::{MemberFile, directory};
+use super::node::Node;
 use crate::cluster::grants::SELF_STOP_TIMEOUT;
 use crate::cluster::report::timeline::format_event;
+use crate::daemon::host::membership::directory;
+use crate::daemon::host::membership::{MemberFile, StoreProblem};
+use crate::daemon::host::node::ShutdownPhase;
 use crate::daemon::member;
-use crate::daemon::node::{Node, ShutdownPhase};
 use crate::io::task::spawn_blocking;
 use crate::io::{date::date, files};
 use crate::manager::{Manager, joining};
@@ -59,7 +61,6 @@ pub(in crate::daemon) enum StartOutcome {
 pub(in crate::daemon) struct StoreRecovery {
     /// Held while the member's files are restored.
     supervisor: Mutex<Supervisor>,
-    store_error: Mutex<Option<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -70,24 +71,12 @@ struct Supervisor {
 }
 
 impl StoreRecovery {
-    /// Why the manager does not run, if it is waiting for its store.
-    pub(in crate::daemon) fn store_error(&self) -> Option<String> {
-        lock_ignoring_poison(&self.store_error).clone()
-    }
-
     /// Ends the current supervisor, and returns the number of the next one.
-    pub(in crate::daemon) fn next_supervisor_id(&self) -> u64 {
+    pub(in crate::daemon) fn next_supervisor_id(&self, store_error: &StoreProblem) -> u64 {
         let mut supervisor = lock_ignoring_poison(&self.supervisor);
         *supervisor = Supervisor { supervisor_id: supervisor.supervisor_id + 1, backup: None };
-        *lock_ignoring_poison(&self.store_error) = None;
+        store_error.clear();
         supervisor.supervisor_id
-    }
-
-    /// Logs the trouble if it is new.
-    fn report(&self, store_error: String) {
-        if lock_ignoring_poison(&self.store_error).replace(store_error.clone()).as_ref() != Some(&store_error) {
-            tracing::error!("{store_error}");
-        }
     }
 }
 
@@ -119,7 +108,7 @@ pub(in crate::daemon) async fn supervise(node: Arc<Node>, supervisor_id: u64, mu
     while is_wanted() {
         match outcome {
             StartOutcome::Running(manager) => {
-                *lock_ignoring_poison(&node.recovery.store_error) = None;
+                node.store_error.clear();
                 let started = tokio::time::Instant::now();
                 let Some(manager) = watch(&node, supervisor_id, &manager).await else { return };
                 let is_superseded = stop_services_and_manager(&node, manager).await;
@@ -134,7 +123,7 @@ pub(in crate::daemon) async fn supervise(node: Arc<Node>, supervisor_id: u64, mu
                 }
             }
             StartOutcome::Unusable(why) => {
-                node.recovery.report(unusable_message(&why));
+                node.store_error.report(unusable_message(&why));
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             StartOutcome::Damaged(why) => _ = rejoin(&node, &why).await,
@@ -172,7 +161,7 @@ fn unusable_message(why: &str) -> String {
 async fn stop_services_and_manager(node: &Arc<Node>, manager: Arc<Manager>) -> bool {
     let is_superseded = *manager.consensus().is_superseded().borrow();
     match manager.consensus().failure().filter(|_| !is_superseded) {
-        Some(why) => node.recovery.report(unusable_message(&why)),
+        Some(why) => node.store_error.report(unusable_message(&why)),
         None => tracing::warn!("the cluster continued without this node's log, so this node rejoins with an empty one"),
     }
     // The other members assume that a service which does not stop is killed, so the controller must run that long.
@@ -208,7 +197,7 @@ async fn rejoin(node: &Node, reason: &str) -> bool {
         tracing::warn!("this node has rejoined its cluster with an empty store: {reason}");
         return true;
     };
-    node.recovery
+    node.store_error
         .report(format!("this node has no vote and runs no services until it has rejoined: {reason}; {error}"));
     tokio::time::sleep(RETRY_DELAY).await;
     false

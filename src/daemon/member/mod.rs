@@ -7,80 +7,32 @@ pub(super) mod manager_bridge;
 pub(super) mod member_address;
 pub(super) mod member_backup;
 pub(super) mod member_recovery;
+pub(super) mod node;
 pub(super) mod promote_alone;
 pub(super) mod replacement;
 pub(super) mod volume_definitions;
 
-use std::fs::DirBuilder;
 use std::net::SocketAddr;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::unbounded_channel;
 
 use self::member_recovery::StartOutcome;
-use super::node::{Node, ShutdownPhase};
+use self::node::Node;
 use crate::cluster::commands::Hazard;
 use crate::cluster::grants::LeaseTiming;
 use crate::daemon::host::error::RequestError;
+use crate::daemon::host::membership::{MemberFile, cluster_error, directory, is_member};
+use crate::daemon::host::node::ShutdownPhase;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::resources::operate;
+use crate::io::device_stack;
 use crate::io::task::spawn;
-use crate::io::{device_stack, files};
 use crate::manager::agents::AgentHost;
 use crate::manager::consensus::{self, StartError};
 use crate::manager::joining::StoreError;
 use crate::manager::{Manager, Settings};
-
-/// The settings that a member needs even without its Raft log, stored in `listen.json`.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct MemberFile {
-    /// The addresses on which the member listens.
-    pub(super) listen: Vec<SocketAddr>,
-    /// Whether the cluster uses the short (tight) timeouts. This is the same on all members.
-    pub(super) is_tight: bool,
-    /// The addresses of the other members, which this member contacts if its log is lost.
-    pub(super) others: Vec<SocketAddr>,
-    /// The resources that an operator has promoted outside the cluster. The manager does not run while there are any.
-    pub(super) alone: Vec<String>,
-}
-
-impl MemberFile {
-    pub(super) const FILE: &str = "listen.json";
-
-    pub(super) fn read(node: &Node) -> Result<Self, RequestError> {
-        let path = directory(node).join(Self::FILE);
-        let text = std::fs::read(&path).map_err(|error| cluster_error(format!("{}: {error}", path.display())))?;
-        serde_json::from_slice(&text).map_err(|error| cluster_error(format!("{}: {error}", path.display())))
-    }
-
-    pub(super) fn write(&self, node: &Node) -> Result<(), RequestError> {
-        let text = serde_json::to_vec(self).expect("addresses serialize as strings");
-        let path = directory(node).join(Self::FILE);
-        let is_made = DirBuilder::new().recursive(true).mode(0o700).create(directory(node));
-        is_made
-            .and_then(|()| files::replace(&path, &text))
-            .map_err(|source| RequestError::System { action: format!("write {}", path.display()), source })
-    }
-}
-
-/// Returns the directory that holds the member's identity and Raft log.
-pub(super) fn directory(node: &Node) -> PathBuf {
-    node.state_dir().join("cluster")
-}
-
-/// Whether this node belongs to a cluster. One whose log is missing still does, and rejoins.
-pub(super) fn is_member(node: &Node) -> bool {
-    let exists = |name: &str| match std::fs::metadata(directory(node).join(name)) {
-        Ok(_) => true,
-        Err(error) => error.raw_os_error() == Some(nix::errno::Errno::EIO as i32),
-    };
-    // Both files of the store are written after a join has succeeded, and so are the other members' addresses.
-    exists("log") || exists("log-end") || MemberFile::read(node).is_ok_and(|member_file| !member_file.others.is_empty())
-}
 
 /// Writes the notes before `cluster init` or `join` creates the store, so that an interrupted member finds them.
 pub(super) fn prepare(node: &Node, listen: &[SocketAddr], is_tight: bool) -> Result<(), RequestError> {
@@ -94,7 +46,7 @@ pub(super) fn prepare(node: &Node, listen: &[SocketAddr], is_tight: bool) -> Res
             "this node belongs to a cluster, and is waiting to get its log back from the other members".into();
         return Err(RequestError::Cluster { message, is_usage: false, next: Some("status".into()) });
     }
-    node.recovery.next_supervisor_id();
+    node.recovery.next_supervisor_id(&node.store_error);
     for name in [member_backup::FILE, "log-end"] {
         // If the directory is not writable, writing the notes reports it.
         let _ = std::fs::remove_file(dir.join(name));
@@ -107,7 +59,7 @@ pub(super) async fn start_supervised(node: &Arc<Node>) -> Result<(), RequestErro
     if !is_member(node) {
         return Ok(());
     }
-    let supervisor_id = node.recovery.next_supervisor_id();
+    let supervisor_id = node.recovery.next_supervisor_id(&node.store_error);
     // A failure here shows again when the manager starts.
     let _ = member_recovery::repair_files(node, supervisor_id, false);
     let stage = start(node).await?;
@@ -191,17 +143,17 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
     }
     spawn(calls::serve(Arc::downgrade(node), rollout_calls));
     spawn(crate::daemon::storage::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::daemon::storage::volumes::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::daemon::resources::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));
-    spawn(crate::daemon::service::storage_commands::advance_operations(Arc::downgrade(&manager)));
+    spawn(crate::daemon::storage::operations::advance_operations(Arc::downgrade(&manager)));
     spawn(crate::daemon::resources::nbd_ports::share(Arc::downgrade(node), Arc::downgrade(&manager)));
     Ok(StartOutcome::Running(Arc::downgrade(manager_slot.insert(manager))))
 }
 
 /// Stops the manager for good, and brings down its volumes.
 pub(super) async fn stop_permanently(node: &Arc<Node>) -> Result<(), RequestError> {
-    node.recovery.next_supervisor_id();
+    node.recovery.next_supervisor_id(&node.store_error);
     stop(node).await
 }
 
@@ -263,8 +215,4 @@ pub(super) fn store_hazards(node: &Node) -> Vec<Hazard> {
         Some(Hazard { id: "LOG-BESIDE-DATA", sentence: message, cure: cure.into(), property: None })
     };
     Vec::from_iter(node.names().into_iter().find_map(hazard))
-}
-
-pub(super) fn cluster_error(message: String) -> RequestError {
-    RequestError::Cluster { message, is_usage: false, next: None }
 }

@@ -7,35 +7,18 @@
 
 use std::sync::Arc;
 
-use super::{MemberFile, cluster_error};
+use super::node::Node;
 use crate::cluster::state::ClusterState;
 use crate::config::Resource;
 use crate::daemon::host::error::RequestError;
+use crate::daemon::host::membership::cluster_error;
+use crate::daemon::host::membership::{MemberFile, alone_warning};
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::member;
-use crate::daemon::node::Node;
 use crate::daemon::resources::operate;
-use crate::daemon::storage::volumes;
 use crate::manager::Manager;
 use crate::model::state::DiskState;
 use crate::replica::event::Command;
-
-/// Returns the warning that heads every status while a resource is promoted outside the cluster.
-pub(in crate::daemon) fn warning(node: &Node) -> Option<String> {
-    let alone = MemberFile::read(node).ok().map(|member_file| member_file.alone).filter(|alone| !alone.is_empty())?;
-    let warning = format!(
-        "WARNING: {} was promoted on this node outside the cluster: another node could serve it too, and no \
-         service is managed. Run `shimai cluster resume` to rejoin",
-        alone.join(", ")
-    );
-    let outdated = alone.iter().filter_map(|name| {
-        let command = volumes::stopped_for(node, name)?;
-        Some(format!(
-            "WARNING: {name} has the data from before a `shimai {command}` whose outcome this node does not know; if the cluster has completed it, copy out what you write before you run `shimai cluster resume`"
-        ))
-    });
-    Some([warning].into_iter().chain(outdated).collect::<Vec<_>>().join("\n"))
-}
 
 /// Refuses a catalog volume whose definition names a disk that the log has since made a snapshot, or discarded.
 fn check_disk_is_current(state: &ClusterState, node: &str, resource: &Resource) -> Result<(), RequestError> {
@@ -71,7 +54,7 @@ pub(in crate::daemon) async fn promote(
             check_allowed(&manager, resource, lost)?;
             is_empty.then_some(manager)
         }
-        None if warning(node).is_some() => None,
+        None if alone_warning(node).is_some() => None,
         None => {
             return Err(cluster_error(
                 "the manager is not running on this node, so use `shimai up` and `shimai primary` directly".into(),
@@ -109,7 +92,7 @@ pub(in crate::daemon) async fn promote(
     let mixture = is_inconsistent.then(|| {
         format!("WARNING: the disk of {resource} was Inconsistent, so it is blank or a mixture of old and new blocks; check the data before you use it")
     });
-    Ok(warning(node).into_iter().chain(mixture).collect::<Vec<_>>().join("\n"))
+    Ok(alone_warning(node).into_iter().chain(mixture).collect::<Vec<_>>().join("\n"))
 }
 
 fn check_allowed(manager: &Manager, resource: &str, lost: &[String]) -> Result<(), RequestError> {
@@ -132,7 +115,7 @@ fn check_allowed(manager: &Manager, resource: &str, lost: &[String]) -> Result<(
 /// Brings down the resources that were promoted outside the cluster, and restarts the manager, which then controls all
 /// volumes again.
 pub(in crate::daemon) async fn resume(node: &Arc<Node>) -> Result<String, RequestError> {
-    if warning(node).is_none() {
+    if alone_warning(node).is_none() {
         return Err(cluster_error("no volume was promoted outside the cluster on this node".into()));
     }
     let mut member_file = MemberFile::read(node)?;

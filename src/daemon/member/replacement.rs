@@ -20,14 +20,15 @@ use std::time::Duration;
 use sd_notify::NotifyState;
 use tokio::task::JoinSet;
 
+use super::node::Node;
 use crate::cluster::controller::REPLACEMENT_TIMEOUT;
 use crate::control::Response;
 use crate::control::replacement::{CHECK, HANDOVER_FILE, PROBE, START, WAIT};
 use crate::daemon::devices::resume::{self, HandedResource, Handover};
 use crate::daemon::host::error::RequestError;
+use crate::daemon::host::membership;
+use crate::daemon::host::node::ShutdownPhase;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::member;
-use crate::daemon::node::{Node, ShutdownPhase};
 use crate::daemon::resources::operate;
 use crate::daemon::resources::running::RunningResource;
 use crate::engine::ResumeRequest;
@@ -139,7 +140,7 @@ async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
         Some(manager) => {
             manager.check_replacement().await.map_err(|why| refusal(why, Some("cluster status".into())))?
         }
-        None if member::is_member(node) => {
+        None if membership::is_member(node) => {
             return Err(refusal("its cluster manager is not running", Some("status".into())));
         }
         None => {}
@@ -184,7 +185,7 @@ async fn check_resource(node: &Node, running: &RunningResource) -> Result<(), St
     if node.has_grants(name) == Some(true) && status.role == Role::Primary && status.peers.is_empty() {
         return Err("it has no peer, and the cluster hands only a replicated resource to the new daemon; stop it first, or restart the daemon".to_owned());
     }
-    let configuration = node.resumptions.configuration_of(name);
+    let configuration = node.predecessors.configuration_of(name);
     let config = node.config(configuration.as_deref().and_then(Path::to_str));
     config.and_then(|config| node.resolve(&config, name)).map_err(|error| error.to_string())?;
     running.request_resume(ResumeRequest::Check).await.map_err(|error| error.to_string())?
@@ -264,7 +265,7 @@ pub(in crate::daemon) async fn hand_over(node: &Node, deadline: Instant) {
     })
     .await;
     if let Some(manager) = &manager {
-        node.recovery.next_supervisor_id();
+        node.recovery.next_supervisor_id(&node.store_error);
         manager.stop().await;
     }
 }

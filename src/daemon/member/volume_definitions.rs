@@ -1,8 +1,8 @@
 //! Tells the cluster manager what this node's `.res` files say about a resource.
 
+use super::node::Node;
 use crate::cluster::volume_definitions::VolumeDefinition;
 use crate::config::{ResolveError, Resource};
-use crate::daemon::node::Node;
 
 /// The reply to another member's question about a resource.
 pub(in crate::daemon) fn reply(node: &Node, name: &str) -> Vec<u8> {

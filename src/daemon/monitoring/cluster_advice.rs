@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::health;
+use super::node::Node;
 use crate::cluster::report::health::{HealthWarning, ReplicaAdvice};
-use crate::daemon::node::Node;
 use crate::io::task::spawn_blocking;
 use crate::manager::Manager;
 use crate::replica::why::Explanation;

@@ -15,13 +15,14 @@ use tokio::sync::oneshot::{Receiver, error::TryRecvError};
 use tokio::time::{Instant, timeout_at};
 
 use super::cluster_advice::adapt_one;
+use super::node::Node;
 use crate::cluster::report::overview::Overview;
 use crate::cluster::report::timeline::{EventKind, TimelineEvent, format_event};
 use crate::control::copies::CopyStatus;
 use crate::control::status::ResourceStatus;
 use crate::control::vitals::Vitals;
-use crate::daemon::member;
-use crate::daemon::node::{Node, ShutdownPhase};
+use crate::daemon::host::membership;
+use crate::daemon::host::node::ShutdownPhase;
 use crate::io::task::{spawn, spawn_blocking};
 use crate::io::{clock, files};
 use crate::manager::Manager;
@@ -196,7 +197,7 @@ fn record_verifies(check_times: &mut LastChecks, report: &Report) {
 fn describe_cluster(node: &Node, report: &mut Report) {
     let Some(manager) = node.try_manager() else {
         let failure = Some("the manager is not running".into());
-        report.cluster = member::is_member(node).then(|| Overview { failure, ..Overview::default() });
+        report.cluster = membership::is_member(node).then(|| Overview { failure, ..Overview::default() });
         return;
     };
     report.cluster = Some(manager.glance());

@@ -6,13 +6,13 @@ use calendar::OffsetDateTime;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::TryRecvError;
 
+use super::node::Node;
 use crate::cluster::report::timeline::format_event;
 use crate::control::status::ResourceStatus;
 use crate::control::status::events::{EventOptions, HandlerCall, as_json, changes, initial};
 use crate::control::{Options, Request, Response};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
 use crate::io::clock;
 
 /// The polling interval. A state that lasts less than this may produce no line, but handler calls always do. Polling

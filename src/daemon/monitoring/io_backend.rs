@@ -1,14 +1,14 @@
 //! Reports facts about the daemon's process: the I/O back end and the buffered volumes of each resource, quorum, and open ports.
 
+use super::node::Node;
 use crate::control::Response;
 use crate::control::status::{BlockDevice, DaemonInfo};
-use crate::daemon::node::Node;
 
 /// The reply to `version` with the option `json`.
 pub(in crate::daemon) async fn describe(node: &Node) -> Response {
     let lacks_quorum = match node.try_manager() {
         Some(manager) => !*manager.consensus().has_quorum().borrow(),
-        None => crate::daemon::member::is_member(node),
+        None => crate::daemon::host::membership::is_member(node),
     };
     let (version, warnings) =
         (env!("CARGO_PKG_VERSION").to_owned(), crate::daemon::resources::open_ports::warnings(node));

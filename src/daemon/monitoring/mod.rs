@@ -3,8 +3,9 @@
 pub(super) mod cluster_advice;
 pub(super) mod collector;
 pub(super) mod events;
+pub(super) mod explain;
 pub(super) mod health;
 pub(super) mod io_backend;
-pub(super) mod storage_reports;
+pub(super) mod node;
 pub(super) mod storage_status;
 pub(super) mod telemetry;

@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::health;
+use super::node::Node;
 use crate::cluster::catalog::{self, Catalog};
 use crate::cluster::report::health::HealthWarning;
-use crate::daemon::node::Node;
-use crate::daemon::service::storage_commands::probe::probe;
-use crate::daemon::service::storage_commands::show::{from_log, measure_pools};
 use crate::daemon::storage::pools;
+use crate::daemon::storage::probe::probe;
 use crate::manager::Manager;
 use crate::watch::metrics::Supplement;
-use crate::watch::storage_view::StorageView;
+use crate::watch::storage_view::{PoolView, StorageView};
 use crate::watch::{Warning, storage_text};
 
 /// How long `status` and `why` wait for the usage of a pool. A node that has just failed still counts as online.
@@ -122,4 +122,36 @@ pub(in crate::daemon) async fn local_view(node: &Node) -> StorageView {
 pub(in crate::daemon) async fn supplement(node: &Node) -> Supplement {
     let copies = super::collector::copies(node).await;
     Supplement { storage: local_view(node).await, certificates: node.certificates.expiries.all(), copies }
+}
+
+/// Returns the view without asking any node.
+pub(in crate::daemon) fn from_log(manager: &Manager) -> StorageView {
+    let mut view = StorageView::of(&manager.consensus().latest());
+    if manager.current_state().is_none() {
+        view.mark_stale();
+    }
+    view
+}
+
+/// Asks the nodes of `pools` for their usage, all at once. Returns the pools by name and node.
+pub(in crate::daemon) async fn measure_pools(
+    manager: &Arc<Manager>,
+    pools: Vec<PoolView>,
+    limit: Duration,
+) -> Vec<PoolView> {
+    let calls = pools.into_iter().map(|pool| with_usage(Arc::clone(manager), pool, limit));
+    let mut pools = JoinSet::from_iter(calls).join_all().await;
+    pools.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
+    pools
+}
+
+async fn with_usage(manager: Arc<Manager>, mut pool: PoolView, limit: Duration) -> PoolView {
+    let usage = if catalog::is_online(&manager.consensus().latest(), &pool.node) {
+        let reply = timeout(limit, pools::usage_on(&manager, &pool.node, &pool.name)).await;
+        reply.unwrap_or_else(|_| Err("the node did not reply in time".to_owned()))
+    } else {
+        Err("the node is offline".to_owned())
+    };
+    pool.set_usage(usage);
+    pool
 }

@@ -10,6 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::node::Node;
 use super::running::{RunningResource, volumes};
 use super::trial::TrialAdjust;
 use super::{attach, generation_ids, multi_copy, operate};
@@ -19,8 +20,7 @@ use crate::control::status::ResourceStatus;
 use crate::control::{Request, Response};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::member::manager_bridge;
-use crate::daemon::node::Node;
+use crate::daemon::resources::managed;
 use crate::daemon::settings::{connections, digests, extended_settings, stream_options};
 use crate::engine::EngineError;
 use crate::io::tcp::StreamOptions;
@@ -260,16 +260,14 @@ impl AdjustPlan {
     pub(in crate::daemon) async fn validate(&self, node: &Node) -> Result<(), RequestError> {
         let name = &self.wanted.name;
         connections(&self.wanted)?;
-        if self.wanted.peers.iter().any(|peer| peer.net.tls)
-            && crate::daemon::storage::volumes::link_tls(node, name).is_none()
-        {
+        if self.wanted.peers.iter().any(|peer| peer.net.tls) && super::managed::link_tls(node, name).is_none() {
             return Err(EngineError::NoCertificates.into());
         }
         let of_cluster = |what: &str, next: String| {
             let message = format!("{name} is managed by the cluster, {what}");
             Err(RequestError::Cluster { message, is_usage: false, next: Some(next) })
         };
-        match (self.steps.first(), manager_bridge::has_grants(node, name).await.is_some()) {
+        match (self.steps.first(), managed::has_grants(node, name).await.is_some()) {
             (Some(AdjustStep::Up), true) => of_cluster("which brings it up", format!("resource enable {name}")),
             (Some(AdjustStep::Restart(what)), true) => of_cluster(
                 &format!("and {what} can only change while it is down"),

@@ -1,10 +1,10 @@
 //! Decides which options of a resource are automatic. Each node derives that from its own configuration.
 
+use super::node::Node;
 use super::running::RunningResource;
 use crate::config::Config;
 use crate::daemon::host::error::RequestError;
-use crate::daemon::node::Node;
-use crate::daemon::storage::volumes;
+use crate::daemon::host::volume_files;
 use crate::replica::AutomaticOptions;
 
 /// The options that select DRBD's resync rate controller.
@@ -13,7 +13,7 @@ const RESYNC_OPTIONS: [&str; 5] = ["resync-rate", "c-plan-ahead", "c-delay-targe
 /// Gives a running resource the automatic options that follow from `config`, which includes the operator's overrides.
 pub(in crate::daemon) fn apply(node: &Node, config: &Config, running: &RunningResource) -> Result<(), RequestError> {
     let name = running.name();
-    let path = volumes::definition_path(node, name);
+    let path = volume_files::definition_path(node, name);
     // As in `Node::resolve`, the definition of a catalog volume takes precedence.
     let is_other_file = path.as_deref().is_some_and(|path| path != std::path::Path::new(config.main_file()));
     let definition = is_other_file.then(|| node.config_for(name)).transpose()?;

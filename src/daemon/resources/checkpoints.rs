@@ -1,11 +1,11 @@
 //! Handles the `checkpoint` verbs, and the other requests of `backup`.
 
+use super::node::Node;
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::identity::DataIdentity;
 use crate::control::{Request, Response, Verb};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
 use crate::io::random::random_u64;
 use crate::io::{clock, date};
 use crate::model::generation_id::GenerationId;

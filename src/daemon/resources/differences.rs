@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::sync::{RwLock, watch};
 
+use super::node::Node;
 use super::running::RunningResource;
 use crate::cluster::agent::tools::{self, AttributeScope};
 use crate::cluster::differences::{self as cluster, VerifyDifferences};
@@ -19,7 +20,6 @@ use crate::control::status::ResourceStatus;
 use crate::control::{Options, Request, Response, Verb};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
 use crate::io::clock;
 use crate::manager::Manager;
 use crate::model::state::ConnectionState;

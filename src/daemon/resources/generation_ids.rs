@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::OFlag;
 
 use crate::config::Volume;
-use crate::control::refusal::ConfigurationRefusal;
 use crate::control::{Request, Response, Verb};
 use crate::engine::offline::peer_entry;
 use crate::io::buffer::{AlignedBuffer, BufferPool};
@@ -20,12 +19,12 @@ use crate::io::task::spawn_blocking;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::dump::{get_gi, show_gi};
 use crate::metadata::layout::{Format, Placement, superblock_offset};
-use crate::metadata::superblock::{Superblock, SuperblockError, UnverifiedSuperblock};
+use crate::metadata::superblock::{Superblock, UnverifiedSuperblock};
 
+use super::node::Node;
 use super::running::volumes;
-use crate::daemon::host::error::RequestError;
+use crate::daemon::host::error::{ReadError, RequestError};
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
 use crate::daemon::settings::{backing_paths, placement};
 
 /// Handles `show-gi` and `get-gi`.
@@ -52,54 +51,6 @@ pub(in crate::daemon) async fn show(node: &Node, request: &Request, out: &ReplyS
         }
     }
     Ok(())
-}
-
-/// The reason why a superblock cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub(in crate::daemon) enum ReadError {
-    /// The configuration gives the volume no disk on this node.
-    #[error("the volume has no disk on this node")]
-    NoDisk,
-    /// The disk cannot be opened or read.
-    #[error("{path}: {source}", path = path.display())]
-    Unreadable {
-        /// The path of the disk.
-        path: PathBuf,
-        /// The I/O error.
-        source: io::Error,
-    },
-    /// The disk is too small to hold metadata.
-    #[error("{path}: too small for metadata", path = path.display())]
-    TooSmall {
-        /// The path of the disk.
-        path: PathBuf,
-    },
-    /// The disk has no metadata, or metadata that must not be used.
-    #[error("{path}: {reason}", path = path.display())]
-    Unusable {
-        /// The path of the disk.
-        path: PathBuf,
-        /// Why the superblock was rejected.
-        reason: SuperblockError,
-    },
-    /// The thread that was reading the disk panicked or was cancelled.
-    #[error("reading the disk was aborted; see the daemon's log")]
-    Interrupted,
-}
-
-impl ReadError {
-    /// Whether the disk has no metadata at all, so that creating metadata would destroy none.
-    pub(in crate::daemon) fn is_missing(&self) -> bool {
-        matches!(self, Self::Unusable { reason, .. } if reason.is_absence())
-    }
-
-    /// The DRBD error code for this error.
-    pub(in crate::daemon) fn code(&self) -> ConfigurationRefusal {
-        match self {
-            Self::Unusable { .. } => ConfigurationRefusal::NoMetadata,
-            _ => ConfigurationRefusal::CannotOpenDisk,
-        }
-    }
 }
 
 /// Reads and validates a volume's superblock. If the caller stops waiting, the reading thread remains until the disk

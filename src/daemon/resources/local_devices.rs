@@ -5,8 +5,8 @@ use std::sync::Weak;
 
 use tokio::sync::watch;
 
+use super::node::Node;
 use super::running::RunningResource;
-use crate::daemon::node::Node;
 use crate::io::task::spawn_blocking;
 use crate::manager::agents::{LocalDevice, grow_devices, local_devices};
 use crate::model::state::Role;
@@ -35,17 +35,6 @@ pub(in crate::daemon) async fn grow(run_dir: &Path, running: &RunningResource, v
     Some(format!(
         "the block device of {name}/{volume} keeps its old size until you restart the service that uses it: {why}"
     ))
-}
-
-/// Connects the resource's waiting devices that belong to this promotion.
-pub(in crate::daemon) async fn take_over(
-    node: &Node,
-    running: &RunningResource,
-    promotion_id: u64,
-    is_planned: bool,
-) -> Result<(), String> {
-    let running = node.require(running.name()).map_err(|error| error.to_string())?;
-    crate::daemon::devices::take_over(node, &running, promotion_id, is_planned).await
 }
 
 /// The node's working devices.

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
+use super::node::Node;
 use crate::config::Config;
 use crate::daemon::host::error::RequestError;
-use crate::daemon::node::Node;
 use crate::engine::NbdListen;
 use crate::io::files;
 use crate::io::task::spawn_blocking;

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
+use super::node::Node;
 use crate::daemon::host::arguments::TlsMode;
-use crate::daemon::node::Node;
 
 /// A warning with its fix for each such port of this daemon.
 pub(in crate::daemon) fn warnings(node: &Node) -> Vec<String> {

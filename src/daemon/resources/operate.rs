@@ -7,6 +7,7 @@ use tokio::task::JoinHandle;
 
 use super::attach::is_disk_error;
 use super::differences;
+use super::node::Node;
 use super::running::{RunningResource, volumes};
 use crate::config::{Config, Resource};
 use crate::control::refusal::StateRefusal;
@@ -14,9 +15,9 @@ use crate::control::split_brain::size;
 use crate::control::status::{PeerVolumeStatus, ResourceStatus};
 use crate::control::{Options, Request, Response, Verb};
 use crate::daemon::host::error::RequestError;
+use crate::daemon::host::node::ShutdownPhase;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::member::manager_bridge;
-use crate::daemon::node::{Node, ShutdownPhase};
+use crate::daemon::resources::managed;
 use crate::io::task::spawn;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::units::SECTOR_BYTES;
@@ -109,7 +110,7 @@ where
     let run_locked = move |node: Arc<Node>, name: String, out: Arc<ReplySink>| {
         let (work, shared_request) = (work.clone(), Arc::clone(&shared_request));
         async move {
-            manager_bridge::refuse_manual_command(&node, &shared_request, &name).await?;
+            managed::refuse_manual_command(&node, &shared_request, &name).await?;
             let guard = node.resource_locks.acquire(&name, verb, &out).await;
             run_uncancellable(async move {
                 let _guard = guard;
@@ -149,7 +150,7 @@ impl Drop for AbortOnDrop {
 
 async fn run_on_one(node: &Arc<Node>, request: &Request, name: &str, out: &ReplySink) -> Result<(), RequestError> {
     let running = node.require(name)?;
-    manager_bridge::refuse_manual_command(node, request, name).await?;
+    managed::refuse_manual_command(node, request, name).await?;
     let volumes = running.volumes(request.volume)?;
     let is_managed = node.has_grants(name) == Some(true);
     if request.verb == Verb::Primary && !request.options.force {
@@ -218,7 +219,7 @@ async fn resize(
     out: &ReplySink,
 ) -> Result<(), RequestError> {
     let (name, number) = (running.name(), number(running, volume));
-    if crate::daemon::storage::volumes::definition_path(node, name).is_some() {
+    if crate::daemon::host::volume_files::definition_path(node, name).is_some() {
         // The next start would apply the size in the cluster's log again, and could cut off data.
         let message = format!("{name} is a volume, so the cluster sets its size");
         return Err(RequestError::Cluster {

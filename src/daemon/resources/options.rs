@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use super::adjust;
+use super::node::Node;
 use super::operate::for_each_locked;
 use crate::config::options::Settable;
 use crate::config::{OptionOverride, Resource};
@@ -14,7 +15,6 @@ use crate::control::refusal::ConfigurationRefusal;
 use crate::control::{Options, Request, Response, Verb};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
 use crate::daemon::settings::extended_settings;
 use crate::replica::refusal::{Code, Refusal};
 

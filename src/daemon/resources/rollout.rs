@@ -26,15 +26,15 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::node::Node;
 use super::trial::TrialAdjust;
 use super::{adjust, operate};
 use crate::config::Peer;
 use crate::control::{Request, Response, Verb};
 use crate::daemon::host::error::RequestError;
+use crate::daemon::host::membership;
+use crate::daemon::host::membership::cluster_error;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::member::cluster_error;
-use crate::daemon::node::Node;
-use crate::daemon::service::cluster;
 use crate::io::task::spawn;
 use crate::manager::ROLLOUT;
 use crate::manager::consensus::{Consensus, MemberCall};
@@ -83,7 +83,7 @@ pub(in crate::daemon) async fn adjust(
     request: &Request,
     out: &Arc<ReplySink>,
 ) -> Result<(), RequestError> {
-    let consensus = cluster::manager(node).await?.consensus().clone();
+    let consensus = membership::manager(node).await?.consensus().clone();
     let config = request.resource.as_deref().map_or_else(|| node.config(None), |name| node.config_for(name))?;
     let trial_timeout =
         request.options.trial_seconds.map_or(TRIAL_TIMEOUT_DEFAULT, |seconds| Duration::from_secs(seconds.into()));

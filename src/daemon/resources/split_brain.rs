@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::node::Node;
 use super::running::RunningResource;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::split_brain::SplitBrainReport;
@@ -10,7 +11,6 @@ use crate::control::status::ResourceStatus;
 use crate::control::{Request, Response, Verb};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
 use crate::io::date::date;
 use crate::model::state::{ConnectionState, Role};
 use crate::replica::event::Command;

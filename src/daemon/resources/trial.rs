@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use super::adjust::{AdjustPlan, compare, run_plan};
+use super::node::Node;
 use crate::config::{Config, Resource};
 use crate::control::Verb;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::ResourceStatus;
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
 use crate::model::state::ConnectionState;
 use crate::replica::refusal::Refusal;
 

@@ -18,14 +18,18 @@ use crate::cluster::state::MemberKind;
 use crate::cluster::storage::RESTORE_NOTE;
 use crate::control::{Request, Response};
 use crate::daemon::host::error::RequestError;
+use crate::daemon::host::membership;
+use crate::daemon::host::membership::directory;
+use crate::daemon::host::membership::{cluster_error, manager, no_manager_message};
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::member::{self, cluster_error, directory, start_supervised, stop_permanently};
-use crate::daemon::member::{manager_bridge, member_address, promote_alone};
+use crate::daemon::member::{self, start_supervised, stop_permanently};
+use crate::daemon::member::{member_address, promote_alone};
 use crate::daemon::monitoring::storage_status;
 use crate::daemon::node::Node;
+use crate::daemon::resources::managed;
 use crate::io::interfaces;
 use crate::manager::joining::{self, JoinError, JoinToken, NewMember};
-use crate::manager::{AdminError, Manager, Progress};
+use crate::manager::{AdminError, Progress};
 use crate::model::state::DiskState;
 
 /// The default port for connections between members.
@@ -128,7 +132,7 @@ pub(in crate::daemon) async fn status_text(node: &Node, is_full: bool) -> Option
     let manager = node.manager.read().await.clone();
     match manager {
         Some(manager) => Some(storage_status::status_text(&manager, is_full).await),
-        None => member::is_member(node).then(|| format!("Health: NO QUORUM\n{}", no_manager_message(node))),
+        None => membership::is_member(node).then(|| format!("Health: NO QUORUM\n{}", no_manager_message(node))),
     }
 }
 
@@ -148,7 +152,7 @@ pub(in crate::daemon) async fn why(node: &Node, service: &str) -> Option<String>
 /// Whether the cluster manager controls promotion of the resource, or is about to.
 pub(in crate::daemon) async fn is_managed(node: &Node, resource: Option<&str>) -> bool {
     let Some(resource) = resource else { return false };
-    manager_bridge::has_grants(node, resource).await == Some(true)
+    managed::has_grants(node, resource).await == Some(true)
 }
 
 /// Waits, with a timeout, until all disks of a resource are attached. The manager brings up a newly added volume
@@ -177,24 +181,6 @@ pub(in crate::daemon) async fn wait_for_disks(node: &Node, resource: &str, out: 
 /// Tells the manager that the operator has declared the local data authoritative. The other copies are discarded.
 pub(in crate::daemon) async fn force(node: &Node, resource: &str) -> Result<(), RequestError> {
     manager(node).await?.force(resource).await.map_err(|error| from_admin_error(&error, &[]))
-}
-
-pub(in crate::daemon) async fn manager(node: &Node) -> Result<Arc<Manager>, RequestError> {
-    let manager = node.manager.read().await.clone();
-    manager.ok_or_else(|| match member::is_member(node) {
-        true => cluster_error(no_manager_message(node)),
-        false => RequestError::Cluster {
-            message: "this node is not in a cluster; create one here, or join one".into(),
-            is_usage: false,
-            next: Some("cluster init NAME".into()),
-        },
-    })
-}
-
-/// Returns the message that explains why this member's manager is not running.
-fn no_manager_message(node: &Node) -> String {
-    let unknown = "the manager of this node is not running, or is waiting to rejoin the cluster; see the daemon's log";
-    promote_alone::warning(node).or_else(|| node.recovery.store_error()).unwrap_or_else(|| unknown.to_owned())
 }
 
 async fn change_members(

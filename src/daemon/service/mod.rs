@@ -1,5 +1,6 @@
 //! Handles management requests, whichever transport has delivered them.
 
 pub(super) mod cluster;
+pub(super) mod force;
 pub(super) mod query;
 pub(super) mod storage_commands;

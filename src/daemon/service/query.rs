@@ -5,8 +5,8 @@ use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::control::{Request, Response, Verb};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::monitoring::cluster_advice;
 use crate::daemon::monitoring::storage_status;
+use crate::daemon::monitoring::{cluster_advice, explain};
 use crate::daemon::node::Node;
 use crate::daemon::resources::differences;
 use crate::daemon::resources::multi_copy;
@@ -200,7 +200,7 @@ pub(in crate::daemon) async fn why(node: &Node, request: &Request, out: &ReplySi
                 running.volumes(request.volume)?;
                 let status = restrict_to_volume(running.status().await?, request.volume);
                 let warnings = running.store_notes(request.volume).await.into_iter().filter(|note| note.is_warning);
-                let found = multi_copy::explain(node, &running, &status).await;
+                let found = explain::explain(node, &running, &status).await;
                 warnings.map(|note| note.explanation).chain(found).collect()
             }
             None => vec![why_not_up(node, &name, request.volume)?],

@@ -1,6 +1,12 @@
 //! This node's part of the cluster's catalog: pools, volumes, snapshots and schedules.
 
+pub(super) mod adopt;
+pub(super) mod node;
+pub(super) mod operations;
 pub(super) mod pools;
+pub(super) mod probe;
+pub(super) mod rebuild;
 pub(super) mod schedules;
 pub(super) mod snapshots;
+pub(super) mod users;
 pub(super) mod volumes;

@@ -15,16 +15,15 @@ use nix::unistd::{AccessFlags, access};
 use tokio::task::JoinSet;
 
 pub(in crate::daemon) use self::snapshot_job::yield_to_rollback;
+use super::node::Node;
 use crate::cluster::catalog::{self, CatalogError, JobKind, Schedule, ScheduleCommand, job_name};
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
 use crate::control::{Request, Response, Verb};
 use crate::daemon::host::error::RequestError;
-use crate::daemon::host::member_calls;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
+use crate::daemon::host::{member_calls, membership};
 use crate::daemon::resources::differences::{self, Subcommand};
-use crate::daemon::service::cluster;
 use crate::io::process::{self, Command, Exit};
 use crate::io::task::boxed;
 use crate::io::{clock, date};
@@ -46,7 +45,7 @@ pub(in crate::daemon) async fn perform(
     command: ScheduleCommand,
     out: &ReplySink,
 ) -> Result<(), RequestError> {
-    let manager = cluster::manager(node).await?;
+    let manager = membership::manager(node).await?;
     let text = match command {
         ScheduleCommand::Create { volume, job, every_seconds, keep, directory } => {
             save(&manager, &volume, job, Some(every_seconds), keep, directory).await?

@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::report::health::HealthWarning;
+use crate::daemon::monitoring::node::Node;
 use crate::daemon::monitoring::storage_status;
-use crate::daemon::node::Node;
 use crate::daemon::storage::{snapshots, volumes};
 use crate::io::clock;
 use crate::watch::storage_text;

@@ -4,7 +4,7 @@ use crate::cluster::report::forecast::PlannedChange;
 use crate::control::Response;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::monitoring::cluster_advice::run_blocking;
-use crate::daemon::node::Node;
+use crate::daemon::monitoring::node::Node;
 
 /// Sends the warnings for `shutdown`, `detach [RESOURCE]` or a cluster command. It changes nothing.
 pub(in crate::daemon) async fn preview(node: &Node, command: &[String], out: &ReplySink) {

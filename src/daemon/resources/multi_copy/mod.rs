@@ -7,26 +7,22 @@
 //! Not here: the decisions (`replica::multi_copy`, `cluster::grants`), the copy set of a `.res` file (`config`), and
 //! changes of the copy set (`storage_commands`).
 
-mod force;
 mod status;
 mod verify;
 mod views;
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-pub(in crate::daemon) use self::force::force;
-pub(in crate::daemon) use self::status::{
-    TOPIC as STATUS_TOPIC, copy_status_on, explain, local_copy_status, status_lines,
-};
+pub(in crate::daemon) use self::status::{TOPIC as STATUS_TOPIC, copy_status_on, local_copy_status, status_lines};
 pub(in crate::daemon) use self::verify::run_subcommand;
 pub(in crate::daemon) use self::views::forward_views;
+use super::node::Node;
 use super::running::RunningResource;
 use crate::config::{Config, OnNoData, Resource};
 use crate::daemon::host::error::RequestError;
-use crate::daemon::member::MemberFile;
-use crate::daemon::node::Node;
+use crate::daemon::host::membership::MemberFile;
+use crate::daemon::host::volume_files;
 use crate::daemon::settings::{connections, digests, extended_settings};
-use crate::daemon::storage::volumes;
 use crate::engine::{MultiCopySpec, PeerSpec};
 use crate::manager::Manager;
 use crate::model::copies::CopySet;
@@ -62,7 +58,7 @@ pub(in crate::daemon) fn check_configuration(
     config: &Config,
     resource: &Resource,
 ) -> Result<(), RequestError> {
-    if is_multi_copy(resource) && volumes::definition_path(node, &resource.name).is_none() {
+    if is_multi_copy(resource) && volume_files::definition_path(node, &resource.name).is_none() {
         copy_set(config, &resource.name)?;
     }
     Ok(())
@@ -81,7 +77,7 @@ pub(in crate::daemon) fn check_management(node: &Node, name: &str) -> Result<boo
             "config show".into(),
         ),
         None if MemberFile::read(node).is_ok_and(|file| file.alone.iter().any(|alone| alone == name)) => Ok(true),
-        None if crate::daemon::member::is_member(node) => refuse(
+        None if crate::daemon::host::membership::is_member(node) => refuse(
             format!(
                 "{name} has more than two hosts or a quorum, so only the cluster can run it; add it to the cluster"
             ),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::daemon::node::Node;
+use crate::daemon::resources::node::Node;
 use crate::daemon::resources::running::RunningResource;
 use crate::engine::CopyRequest;
 use crate::io::task::spawn;

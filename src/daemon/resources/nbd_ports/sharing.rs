@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use super::{PortTable, REQUEST_TIMEOUT, TABLE_REQUEST, update};
-use crate::daemon::node::Node;
+use crate::daemon::resources::node::Node;
 use crate::io::task::boxed;
 use crate::manager::consensus::CallError;
 use crate::manager::{Manager, ROLLOUT};

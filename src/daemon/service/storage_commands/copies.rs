@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::probe::{self, Needs};
-use super::volume::{Outcome, Run, node_list};
+use super::volume::{Outcome, Run};
 use super::wait::Waiter;
 use crate::cluster::catalog::{self, CatalogError, Edit, NewCopy, NodeOffers, OperationKind};
 use crate::cluster::effective;
@@ -17,6 +16,8 @@ use crate::control::Response;
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::node::Node;
+use crate::daemon::storage::probe::node_list;
+use crate::daemon::storage::probe::{self, Needs, replacement_offers};
 use crate::daemon::storage::volumes::definition;
 use crate::manager::Manager;
 
@@ -152,19 +153,6 @@ fn plan_add(edit: &mut Edit<'_>, name: &str, request: &NewCopy, offers: &NodeOff
 
 fn replacement_of<'a>(state: &'a ClusterState, name: &str, old: &str) -> Option<&'a String> {
     catalog::copy_set(state, name)?.hosts.get(old)?.replaced_by.as_ref()
-}
-
-/// Asks all nodes whether they could take over the copy on `old`.
-pub(super) async fn replacement_offers(
-    manager: &Arc<Manager>,
-    state: &ClusterState,
-    name: &str,
-    old: &str,
-) -> Result<NodeOffers, CatalogError> {
-    catalog::check_site_is_known(state, name, old)?;
-    let volume = state.catalog().volume(name)?;
-    let pool_on = |node: &str| volume.host(node).is_none().then(|| catalog::copy_pool(volume, Some(old)).to_owned());
-    Ok(probe::offers(manager, state, Some(&Needs::of_new_host(name, volume, None, false)), pool_on).await)
 }
 
 /// Runs `node evacuate`: plans every volume on trial, and then changes one after the other.

@@ -4,11 +4,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::probe::{self, Needs};
-use super::users::{self, Action};
 use super::wait::{Waiter, has_reached};
 use super::warnings::PlacementCheck;
-use super::{adopt, copies, unsupported};
+use super::{copies, unsupported};
 use crate::cluster::catalog::{
     self, CatalogError, Edit, MountState, NewVolume, NodeOffers, OperationKind, Origin, Source, Volume, VolumeCommand,
     format_size,
@@ -18,9 +16,12 @@ use crate::cluster::status::Timestamp;
 use crate::control::Response;
 use crate::daemon::host::crash_point::crash_point;
 use crate::daemon::host::error::RequestError;
+use crate::daemon::host::membership;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::node::Node;
-use crate::daemon::service::cluster;
+use crate::daemon::storage::adopt;
+use crate::daemon::storage::probe::{self, Needs, node_list};
+use crate::daemon::storage::users::{self, Action};
 use crate::daemon::storage::volumes::definition;
 use crate::manager::Manager;
 
@@ -33,7 +34,7 @@ pub(super) async fn perform(
     is_forced: bool,
     out: &ReplySink,
 ) -> Result<(), RequestError> {
-    let manager = cluster::manager(node).await?;
+    let manager = membership::manager(node).await?;
     let state = match command {
         VolumeCommand::Dump { .. } => manager.consensus().latest(),
         _ => manager.writable_state().await?,
@@ -424,10 +425,6 @@ fn check_not_nested<'a>(
 fn resync_targets(volume: &Volume) -> Vec<String> {
     let nodes = volume.operation.iter().flat_map(|operation| &operation.nodes);
     nodes.filter(|(_, progress)| progress.source == Source::Peer).map(|(node, _)| node.clone()).collect()
-}
-
-pub(super) fn node_list<'a>(nodes: impl IntoIterator<Item = &'a String>) -> String {
-    nodes.into_iter().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

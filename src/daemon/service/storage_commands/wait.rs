@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::probe::probe;
 use crate::cluster::catalog::{self, CatalogError, MountState, Operation, OperationKind, Source, Stage, Volume};
 use crate::cluster::effective;
 use crate::cluster::report::timeline::StorageKind;
@@ -13,9 +12,10 @@ use crate::cluster::state::ClusterState;
 use crate::cluster::status::code;
 use crate::control::Response;
 use crate::daemon::host::error::RequestError;
+use crate::daemon::host::membership;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::node::Node;
-use crate::daemon::service::cluster;
+use crate::daemon::storage::probe::probe;
 use crate::manager::Manager;
 
 /// How often the nodes are asked for their progress.
@@ -288,7 +288,7 @@ impl Waiter<'_> {
             (String::new(), start, start, start + PROGRESS_INTERVAL);
         loop {
             // Ask again each time, because the manager is replaced when this node rejoins.
-            let manager = cluster::manager(self.node).await?;
+            let manager = membership::manager(self.node).await?;
             let mut states = manager.consensus().state();
             let state = Arc::clone(&states.borrow_and_update());
             let Some(pending) = check(&state)? else { return Ok(state) };

@@ -1,12 +1,11 @@
 //! The warnings that a volume command prints about the places to which it has put data.
 
-use std::path::Path;
 use std::sync::Arc;
 
-use super::probe;
 use crate::cluster::catalog::{self, Disk, VolumeCommand};
 use crate::cluster::state::{ClusterState, MemberKind};
 use crate::daemon::storage::pools;
+use crate::daemon::storage::probe;
 use crate::manager::Manager;
 
 /// What was found before a command that gives a volume new disks or hosts.
@@ -73,9 +72,4 @@ impl<'a> PlacementCheck<'a> {
     fn old_disk(&self, node: &str) -> Option<&Disk> {
         Some(&self.before.catalog().volumes.get(self.name)?.copies.get(node)?.disk)
     }
-}
-
-/// Whether a mount on `directory` would hide anything.
-pub(super) fn has_files(directory: &Path) -> bool {
-    std::fs::read_dir(directory).into_iter().flatten().flatten().any(|entry| entry.file_name() != "lost+found")
 }

@@ -14,10 +14,9 @@ use crate::cluster::catalog::{self, CatalogError, PoolCommand, PoolKind};
 use crate::cluster::commands::Hazard;
 use crate::control::Response;
 use crate::daemon::host::error::RequestError;
-use crate::daemon::host::member_calls;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
-use crate::daemon::service::cluster;
+use crate::daemon::host::{member_calls, membership};
+use crate::daemon::storage::node::Node;
 use crate::io::device_stack;
 use crate::io::task::spawn;
 use crate::manager::Manager;
@@ -116,7 +115,7 @@ pub(in crate::daemon) async fn perform(
     command: PoolCommand,
     out: &ReplySink,
 ) -> Result<(), RequestError> {
-    let manager = cluster::manager(node).await?;
+    let manager = membership::manager(node).await?;
     // The task continues if the client disconnects, so that no pool is left half set up.
     let task = spawn(async move {
         match command {

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use super::PoolStorage;
 use crate::cluster::catalog::{Catalog, DEFAULT_POOL, PoolUsage};
 use crate::daemon::host::member_calls;
-use crate::daemon::node::Node;
+use crate::daemon::storage::node::Node;
 use crate::io::clock;
 use crate::io::task::spawn_blocking;
 use crate::manager::Manager;

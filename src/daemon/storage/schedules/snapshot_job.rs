@@ -10,9 +10,9 @@ use crate::cluster::catalog::{self, JobKind, PoolChange, SnapshotRetention, Volu
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
 use crate::daemon::host::error::RequestError;
+use crate::daemon::host::membership;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
-use crate::daemon::service::cluster;
+use crate::daemon::storage::node::Node;
 use crate::daemon::storage::{pools, snapshots};
 use crate::io::date;
 use crate::manager::Manager;
@@ -22,7 +22,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Performs the run that was claimed at `start`, and returns the name of its snapshot.
 pub(super) async fn run(node: &Arc<Node>, volume: &str, start: Timestamp) -> Result<String, RequestError> {
-    let manager = cluster::manager(node).await?;
+    let manager = membership::manager(node).await?;
     let state = manager.consensus().latest();
     let record = state.catalog().volume(volume)?;
     let name = snapshot_name(record, start);
@@ -42,7 +42,7 @@ pub(in crate::daemon) async fn yield_to_rollback(
     volume: &str,
     snapshot: &str,
 ) -> Result<(), RequestError> {
-    let manager = cluster::manager(node).await?;
+    let manager = membership::manager(node).await?;
     let cancelled = manager.update_catalog(|edit| {
         let target = edit.catalog.volume(volume)?.snapshots.get(snapshot);
         let is_usable = target.is_some_and(|it| it.parts.values().all(|part| part.is_ready));
@@ -85,7 +85,7 @@ async fn delete_old_snapshots(
     retention: &SnapshotRetention,
     pools: &[PoolChange],
 ) -> Result<(), RequestError> {
-    let manager = cluster::manager(node).await?;
+    let manager = membership::manager(node).await?;
     let is_out_of_order = retention.is_out_of_order(manager.consensus().latest().catalog());
     let corrects_order = is_out_of_order && manager.supports_safety_level().await;
     let expired = manager.update_catalog(|edit| {
@@ -100,7 +100,7 @@ async fn delete_old_snapshots(
     let mut result = Ok(());
     loop {
         wait_for_removals(node, volume).await?;
-        let manager = cluster::manager(node).await?;
+        let manager = membership::manager(node).await?;
         let pools = measure_after(&manager, volume, pools).await;
         match manager.update_catalog(|edit| Ok(retention.make_room(edit, &pools))).await? {
             Some(reason) => result = Err(reason.into()),
@@ -146,7 +146,7 @@ fn is_removing(state: &ClusterState, volume: &str, node: &str) -> bool {
 
 /// Waits until the online nodes have freed the deleted disks of a volume, or until the timeout.
 async fn wait_for_removals(node: &Node, volume: &str) -> Result<(), RequestError> {
-    let mut states = cluster::manager(node).await?.consensus().state();
+    let mut states = membership::manager(node).await?.consensus().state();
     let is_done = |state: &Arc<ClusterState>| {
         !state.members.keys().any(|node| catalog::is_online(state, node) && is_removing(state, volume, node))
     };

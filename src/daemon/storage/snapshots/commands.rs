@@ -12,10 +12,9 @@ use crate::cluster::state::ClusterState;
 use crate::control::Response;
 use crate::daemon::host::crash_point::crash_point;
 use crate::daemon::host::error::RequestError;
-use crate::daemon::host::member_calls;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
-use crate::daemon::service::cluster;
+use crate::daemon::host::{member_calls, membership};
+use crate::daemon::storage::node::Node;
 use crate::manager::Manager;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,12 +42,12 @@ pub(in crate::daemon) async fn create(
     is_scheduled: bool,
     out: &ReplySink,
 ) -> Result<(), RequestError> {
-    let manager = cluster::manager(node).await?;
+    let manager = membership::manager(node).await?;
     let id = manager.update_catalog(|edit| catalog::request_snapshot(edit, volume, name, is_scheduled)).await?;
     drop(manager);
     crash_point("command:planned");
     let (state, snapshot) = wait_until_finished(node, (volume, name, id), out).await?;
-    let manager = cluster::manager(node).await?;
+    let manager = membership::manager(node).await?;
     let mut lines = vec![format!("created the snapshot {volume}@{name}")];
     for host in state.catalog().volume(volume)?.copies.keys() {
         if !snapshot.parts.contains_key(host) && catalog::is_asynchronous(&state, volume, host) {
@@ -69,7 +68,7 @@ pub(in crate::daemon) async fn create(
 
 /// Deletes a snapshot, and ends its exports. Its nodes free the disks afterwards.
 pub(in crate::daemon) async fn delete(node: &Arc<Node>, volume: &str, name: &str) -> Result<(), RequestError> {
-    let manager = cluster::manager(node).await?;
+    let manager = membership::manager(node).await?;
     let snapshot = manager.update_catalog(|edit| catalog::delete_snapshot(edit, volume, name)).await?;
     let state = manager.consensus().latest();
     for host in snapshot.parts.keys() {
@@ -91,7 +90,7 @@ async fn wait_until_finished(
     (volume, name, id): (&str, &str, u64),
     out: &ReplySink,
 ) -> Result<(Arc<ClusterState>, Snapshot), RequestError> {
-    let mut states = cluster::manager(node).await?.consensus().state();
+    let mut states = membership::manager(node).await?.consensus().state();
     let (mut progress_at, mut quorum_at) = (Instant::now() + PROGRESS_INTERVAL, Instant::now());
     out.set_waiting_for(format!("the snapshot {volume}@{name}"));
     loop {
@@ -109,7 +108,7 @@ async fn wait_until_finished(
             changed.map_err(|_| CatalogError::new(MANAGER_STOPPED))?;
             continue;
         }
-        let manager = cluster::manager(node).await?;
+        let manager = membership::manager(node).await?;
         if manager.current_state().is_some() {
             quorum_at = Instant::now();
         } else if quorum_at.elapsed() > QUORUM_TIMEOUT {

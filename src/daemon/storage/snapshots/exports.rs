@@ -8,8 +8,8 @@ use tokio::sync::oneshot;
 use super::{MANAGER_STOPPED, blocking, caught_up, lock};
 use crate::cluster::catalog::{Disk, DiskId, Snapshot};
 use crate::cluster::state::ClusterState;
-use crate::daemon::node::Node;
 use crate::daemon::resources::running::RunningResource;
+use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::PoolStorage;
 use crate::engine::{SnapshotExport, SnapshotRequest};
 use crate::io::task::spawn;
@@ -37,7 +37,7 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
         let changed = async { states.wait_for(|state| state.catalog().version != version).await.is_ok() };
         tokio::select! {
             is_running = changed => if !is_running { return },
-            () = node.snapshots.resource_started.notified() => {}
+            () = node.resource_started.notified() => {}
         }
     }
 }

@@ -24,12 +24,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
+use super::node::Node;
 use crate::cluster::catalog::{self, DiskId, Edit};
 use crate::cluster::state::ClusterState;
 use crate::daemon::host::member_calls;
-use crate::daemon::node::Node;
 use crate::engine::ReplyCallback;
 use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::Manager;
@@ -64,8 +64,6 @@ pub(in crate::daemon) struct Snapshots {
     transfer_turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// Held while a list of exports is read from the state and sent to a resource.
     export_turn: Mutex<()>,
-    /// Notified when a resource has started, and so exports no snapshot yet.
-    pub(in crate::daemon) resource_started: Notify,
 }
 
 /// A question to a node that has a part of a snapshot. `version` is the version of the catalog that it must have first.

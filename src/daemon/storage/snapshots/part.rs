@@ -18,8 +18,8 @@ use crate::cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot, SnapshotS
 use crate::cluster::state::ClusterState;
 use crate::daemon::host::crash_point::crash_point;
 use crate::daemon::host::member_calls::reply;
-use crate::daemon::node::Node;
 use crate::daemon::resources::running::RunningResource;
+use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::{Contents, PoolStorage};
 use crate::engine::{CopyTarget, SnapshotRequest};
 use crate::io::holes;

@@ -16,7 +16,7 @@ use super::lock;
 use super::transfer::{Transfer, TransferError, pool_of};
 use crate::cluster::catalog::{self, Disk, DiskId, Edit, PartChange, PartPresence, Snapshot, Volume};
 use crate::cluster::state::ClusterState;
-use crate::daemon::node::Node;
+use crate::daemon::storage::node::Node;
 use crate::io::task::{boxed, spawn_blocking};
 use crate::manager::Manager;
 use crate::manager::consensus::CallError;

@@ -9,7 +9,7 @@ use super::part::{BusyMark, CANCELLED, check_room_for_fast_snapshot};
 use super::{MANAGER_STOPPED, blocking, commit, lock};
 use crate::cluster::catalog::{self, CatalogError, Disk, DiskId, Edit};
 use crate::daemon::host::error::RequestError;
-use crate::daemon::node::Node;
+use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::PoolStorage;
 use crate::io::random::random_u64;
 use crate::io::task::spawn;

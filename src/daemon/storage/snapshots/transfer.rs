@@ -23,7 +23,7 @@ use super::{Question, TOPIC, commit, lock, wait_for_state};
 use crate::cluster::catalog::{self, CatalogError, Disk, DiskId, PoolUsage, Snapshot};
 use crate::cluster::state::ClusterState;
 use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::node::Node;
+use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::{Contents, PoolStorage};
 use crate::io::task::spawn_blocking;
 use crate::manager::consensus::{CallError, DataConnection, MemberCall};

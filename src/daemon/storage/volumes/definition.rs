@@ -13,10 +13,6 @@ use crate::model::copies::{CopyHost, CopySet};
 use crate::model::names::nearest;
 use crate::model::units::SECTOR_BYTES;
 
-/// The comment line that marks a definition whose link uses the members' certificates. The daemon reads it from the
-/// file, because it must also be able to start the volume while no cluster manager runs.
-pub(super) const MEMBER_TLS_LINE: &str = "    # The link uses the certificates of the cluster members.";
-
 /// The sections in which a volume can have options.
 const SECTIONS: [Section; 4] = [Section::Options, Section::Net, Section::Disk, Section::Handlers];
 

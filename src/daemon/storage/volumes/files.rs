@@ -9,44 +9,12 @@
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::definition::MEMBER_TLS_LINE;
 use crate::cluster::catalog::{Catalog, VolumeCopy};
 use crate::daemon::host::config_files;
-use crate::daemon::member;
-use crate::daemon::node::Node;
+use crate::daemon::host::volume_files::{directory, path};
 use crate::io::files;
-
-fn directory(state_dir: &Path) -> PathBuf {
-    state_dir.join("volumes")
-}
-
-fn path(state_dir: &Path, name: &str, extension: &str) -> PathBuf {
-    directory(state_dir).join(format!("{name}.{extension}"))
-}
-
-/// Returns the path of the definition, if `name` is a catalog volume with a copy on this node.
-pub(in crate::daemon) fn definition_path(node: &Node, name: &str) -> Option<PathBuf> {
-    let path = path(node.state_dir(), name, "res");
-    // The name can come from a client.
-    (!name.contains('/') && path.exists() && member::is_member(node)).then_some(path)
-}
-
-/// Returns the sorted names of the catalog volumes that have a definition on this node.
-pub(in crate::daemon) fn defined_names(node: &Node) -> Vec<String> {
-    let entries = fs::read_dir(directory(node.state_dir())).into_iter().flatten().flatten();
-    let name = |entry: fs::DirEntry| Some(entry.file_name().to_str()?.strip_suffix(".res")?.to_owned());
-    let mut names: Vec<String> = entries.filter_map(name).collect();
-    names.sort();
-    if names.is_empty() || member::is_member(node) { names } else { Vec::new() }
-}
-
-/// Whether `name` is a catalog volume whose link uses the members' certificates.
-pub(super) fn uses_member_tls(node: &Node, name: &str) -> bool {
-    let text = definition_path(node, name).and_then(|path| fs::read_to_string(path).ok());
-    text.is_some_and(|text| text.lines().any(|line| line == MEMBER_TLS_LINE))
-}
 
 /// Makes `text` the definition of a volume. If the copy has a new disk, the records of the previous disk are removed
 /// first, because an attach would compare the new disk with them.
@@ -83,11 +51,6 @@ pub(super) fn mark_stopped(state_dir: &Path, name: &str, command: &str) -> Resul
 pub(super) fn clear_stopped(state_dir: &Path, name: &str) -> Result<(), String> {
     let marker = path(state_dir, name, "stopped");
     remove(&marker).map_err(|error| format!("cannot remove {}: {error}", marker.display()))
-}
-
-/// The command that may have replaced or removed the disk of a volume's definition without this node's knowledge.
-pub(in crate::daemon) fn stopped_for(node: &Node, name: &str) -> Option<String> {
-    definition_path(node, name).and_then(|_| fs::read_to_string(path(node.state_dir(), name, "stopped")).ok())
 }
 
 /// Withdraws the definition of a volume that has no copy on this node, if there is one.

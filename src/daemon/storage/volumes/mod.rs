@@ -8,7 +8,6 @@
 //! Every step can be repeated, so the daemon can be killed anywhere. Not here: which step is due (`cluster::catalog`),
 //! and the commands (`storage_commands`).
 
-pub(in crate::daemon) mod clients;
 pub(in crate::daemon) mod definition;
 mod file_system;
 mod files;
@@ -19,14 +18,13 @@ mod steps;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use super::node::Node;
 use crate::cluster::catalog::DiskId;
-use crate::daemon::node::Node;
 use crate::daemon::resources::resource_locks::ResourceLocks;
 use crate::io::task::spawn_blocking;
 
-pub(in crate::daemon) use files::{defined_names, definition_path, stopped_for};
 pub(in crate::daemon) use reconciler::run;
-pub(in crate::daemon) use start::{before_start, link_tls};
+pub(in crate::daemon) use start::before_start;
 
 /// What this node knows about its catalog volumes beyond the log.
 #[derive(Debug, Default)]
@@ -40,7 +38,6 @@ pub(in crate::daemon) struct LocalVolumes {
     /// The removals that have begun, and whose result has not been collected.
     removals: Mutex<BTreeMap<DiskId, steps::Removal>>,
     pub(in crate::daemon) pool_calls: super::pools::PoolCalls,
-    clients: clients::Registries,
 }
 
 /// Returns the last error of a step that this node is retrying.

@@ -11,12 +11,13 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::steps::{self, Unfinished};
-use super::{file_system, files, lock, start};
+use super::{file_system, lock, start};
 use crate::cluster::catalog::{self, Step, StepResult};
 use crate::cluster::history::Report;
 use crate::cluster::state::{ClusterState, Entry};
 use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::node::Node;
+use crate::daemon::host::volume_files;
+use crate::daemon::storage::node::Node;
 use crate::io::task::boxed;
 use crate::manager::Manager;
 
@@ -67,7 +68,7 @@ fn changed_volumes(node: &Node, previous: Option<&ClusterState>, state: &Cluster
     let mut names = catalog::volumes_of(state, node.name());
     let Some(previous) = previous else {
         // A volume may have been deleted while this node was down.
-        names.extend(files::defined_names(node));
+        names.extend(volume_files::defined_names(node));
         return names;
     };
     let (before, now) = (previous.catalog(), state.catalog());

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{blocking, definition, files, lock};
@@ -12,16 +11,16 @@ use crate::cluster::catalog::VolumeCopy;
 use crate::cluster::state::ClusterState;
 use crate::control::Verb;
 use crate::daemon::host::error::RequestError;
+use crate::daemon::host::membership::cluster_error;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::member::{self, cluster_error};
-use crate::daemon::node::Node;
+use crate::daemon::host::volume_files;
 use crate::daemon::resources::{adjust, automatic_options};
 use crate::daemon::settings;
+use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::PoolStorage;
+use crate::engine::has_abandoned_requests;
 use crate::engine::offline::{MetadataLocation, check_resize};
-use crate::engine::{LinkTls, has_abandoned_requests};
 use crate::io::task::spawn_blocking;
-use crate::manager::joining::read_member_tls;
 use crate::metadata::layout::Placement;
 
 /// How long a start waits for this member to apply the entry that the leader planned it from.
@@ -34,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// holds the resource's lock.
 pub(in crate::daemon) async fn before_start(node: &Node, name: &str) -> Result<(), RequestError> {
     let is_listed = node.try_manager().is_some_and(|it| it.consensus().latest().catalog().volumes.contains_key(name));
-    if !is_listed && files::definition_path(node, name).is_none() {
+    if !is_listed && volume_files::definition_path(node, name).is_none() {
         return Ok(());
     }
     lock(&node.volumes.last_starts).insert(name.to_owned(), None);
@@ -146,17 +145,4 @@ async fn adjust_running(node: &Node, name: &str, out: &ReplySink) -> Result<(), 
     }
     let attached = adjust::attached(&running.status().await?, &wanted);
     adjust::apply_options(&running, &wanted, &settings::extended_settings(&wanted, [0; 32])?, &attached).await
-}
-
-/// Returns the certificates for a resource's link: those of `--link-tls-certificates`, or else this member's. A volume
-/// that was created with TLS always uses the member's.
-pub(in crate::daemon) fn link_tls(node: &Node, name: &str) -> Option<watch::Receiver<LinkTls>> {
-    node.certificates.link().filter(|_| !files::uses_member_tls(node, name)).or_else(|| {
-        let (client, server) = match node.try_manager() {
-            Some(manager) => manager.member_tls(),
-            None => read_member_tls(&member::directory(node)).ok()?,
-        };
-        // A member's certificate changes only while its volumes are down.
-        Some(watch::channel(LinkTls { client, server }).1)
-    })
 }

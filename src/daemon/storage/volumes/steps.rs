@@ -16,11 +16,12 @@ use crate::cluster::state::ClusterState;
 use crate::control::Verb;
 use crate::control::status::PeerStatus;
 use crate::daemon::host::crash_point::crash_point;
+use crate::daemon::host::node::ShutdownPhase;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::{Node, ShutdownPhase};
 use crate::daemon::resources::local_devices;
 use crate::daemon::resources::running::RunningResource;
 use crate::daemon::settings;
+use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::{
     Contents, HungPool, PoolStorage, RESPONSE_TIMEOUT, adopted_disk_bytes, disk_bytes,
 };
@@ -109,7 +110,7 @@ pub(super) async fn perform(
             confirm_stopped(&task.node, state, &task.name).await?;
             // The commit must know every client that the stop has disconnected.
             let manager = task.manager()?;
-            super::clients::record(&task.node, &manager).await.map_err(|error| error.to_string())?;
+            crate::daemon::resources::clients::record(&task.node, &manager).await.map_err(|error| error.to_string())?;
         }
         Step::Resize { size } => resize(&task.node, state, &task.name, size).await?,
         Step::Format { fs } => file_system::format(task, &fs).await?,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::copies::replacement_offers;
+use super::probe::replacement_offers;
 use crate::cluster::catalog::{self, CatalogError, Edit};
 use crate::cluster::state::ClusterState;
 use crate::manager::Manager;
@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Runs until the manager ends.
-pub(super) async fn run(manager: &Weak<Manager>) {
+pub(in crate::daemon) async fn run(manager: &Weak<Manager>) {
     let watch = |manager: Arc<Manager>| (manager.consensus().state(), manager.consensus().leadership());
     let Some((mut states, mut leadership)) = manager.upgrade().map(watch) else { return };
     let mut lost_since: BTreeMap<(String, String), Instant> = BTreeMap::new();

@@ -11,12 +11,12 @@ use nix::sys::socket::SockaddrStorage;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
+use super::node::Node;
 use crate::cluster::catalog::{self, CatalogError, NodeOffer, NodeOffers, PoolKind, Volume};
 use crate::cluster::state::{ClusterState, MemberKind};
 use crate::config::Resource;
 use crate::daemon::devices;
-use crate::daemon::host::member_calls;
-use crate::daemon::node::Node;
+use crate::daemon::host::{member_calls, volume_files};
 use crate::daemon::storage::{pools, volumes};
 use crate::io::task::{boxed, spawn_blocking};
 use crate::manager::Manager;
@@ -26,7 +26,7 @@ pub(in crate::daemon) const STATUS_TOPIC: &str = "volume-status";
 pub(in crate::daemon) const HOST_TOPIC: &str = "volume-host";
 
 /// The timeout of a question for which the node reads files.
-pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(in crate::daemon) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout of a question about the status, which the node answers from memory.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -105,7 +105,7 @@ pub(in crate::daemon) struct Needs {
 }
 
 impl Needs {
-    pub(super) fn of(name: &str, volume: &Volume) -> Self {
+    pub(in crate::daemon) fn of(name: &str, volume: &Volume) -> Self {
         Self {
             name: name.into(),
             fs: volume.mount.as_ref().map(|mount| mount.fs.clone()),
@@ -116,7 +116,12 @@ impl Needs {
     }
 
     /// What an existing volume needs on a new host. A host in another site need not be on the network of the virtual IP.
-    pub(super) fn of_new_host(name: &str, volume: &Volume, address: Option<SocketAddr>, is_remote: bool) -> Self {
+    pub(in crate::daemon) fn of_new_host(
+        name: &str,
+        volume: &Volume,
+        address: Option<SocketAddr>,
+        is_remote: bool,
+    ) -> Self {
         Self {
             vip: volume.vip.clone().filter(|_| !is_remote),
             port: Some(address.map_or(volume.port, |address| address.port())),
@@ -141,22 +146,22 @@ pub(in crate::daemon) struct Host {
 }
 
 /// Whether a node replies that a directory is not empty there.
-pub(super) async fn has_files_in(manager: &Manager, node: &str, directory: &str) -> bool {
+pub(in crate::daemon) async fn has_files_in(manager: &Manager, node: &str, directory: &str) -> bool {
     let needs = Needs { directory: Some(directory.into()), ..Needs::default() };
     member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await.is_ok_and(|host| host.has_files)
 }
 
 /// What decides between the file systems, for some nodes.
 #[derive(Debug, Default)]
-pub(super) struct FileSystemSupport {
+pub(in crate::daemon) struct FileSystemSupport {
     /// The first node that cannot grow a mounted ext4 file system.
-    pub(super) without_ext4_growth: Option<String>,
+    pub(in crate::daemon) without_ext4_growth: Option<String>,
     /// Whether a node cannot create and mount XFS.
-    pub(super) lacks_xfs: bool,
+    pub(in crate::daemon) lacks_xfs: bool,
 }
 
 /// Asks nodes about the file systems. One that does not reply is left to the checks that follow.
-pub(super) async fn file_system_support(manager: &Manager, nodes: &[&String]) -> FileSystemSupport {
+pub(in crate::daemon) async fn file_system_support(manager: &Manager, nodes: &[&String]) -> FileSystemSupport {
     let (needs, mut support) = (Needs { fs: Some("xfs".into()), ..Needs::default() }, FileSystemSupport::default());
     for node in nodes {
         if let Ok(host) = member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await {
@@ -170,7 +175,7 @@ pub(super) async fn file_system_support(manager: &Manager, nodes: &[&String]) ->
 }
 
 /// Asks all online nodes at once whether they can take a disk. `pool_on` names the pool for a node, or `None` if it gets no disk.
-pub(super) async fn offers(
+pub(in crate::daemon) async fn offers(
     manager: &Arc<Manager>,
     state: &ClusterState,
     needs: Option<&Needs>,
@@ -229,8 +234,8 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, String>) -> 
     }
     host.objection = host.objection.or_else(|| port_objection(node, needs));
     host.cannot_grow_ext4 = effective_capabilities() & EXT4_GROWTH_CAPABILITY == 0;
-    host.has_files = needs.directory.as_ref().is_some_and(|it| super::warnings::has_files(Path::new(it)));
-    let own = volumes::defined_names(node);
+    host.has_files = needs.directory.as_ref().is_some_and(|it| has_files(Path::new(it)));
+    let own = volume_files::defined_names(node);
     let running = node.names().into_iter().filter(|name| own.binary_search(name).is_err());
     let mut resources: Vec<Resource> = running.filter_map(|name| Some(node.find(&name)?.resource())).collect();
     // Files with errors define nothing that could start.
@@ -339,6 +344,28 @@ fn listening_ports(table: &str) -> Vec<u16> {
         _ => None,
     };
     table.lines().filter_map(port).collect()
+}
+
+/// Asks all nodes whether they could take over the copy on `old`.
+pub(in crate::daemon) async fn replacement_offers(
+    manager: &Arc<Manager>,
+    state: &ClusterState,
+    name: &str,
+    old: &str,
+) -> Result<NodeOffers, CatalogError> {
+    catalog::check_site_is_known(state, name, old)?;
+    let volume = state.catalog().volume(name)?;
+    let pool_on = |node: &str| volume.host(node).is_none().then(|| catalog::copy_pool(volume, Some(old)).to_owned());
+    Ok(offers(manager, state, Some(&Needs::of_new_host(name, volume, None, false)), pool_on).await)
+}
+
+/// Whether a mount on `directory` would hide anything.
+pub(in crate::daemon) fn has_files(directory: &Path) -> bool {
+    std::fs::read_dir(directory).into_iter().flatten().flatten().any(|entry| entry.file_name() != "lost+found")
+}
+
+pub(in crate::daemon) fn node_list<'a>(nodes: impl IntoIterator<Item = &'a String>) -> String {
+    nodes.into_iter().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

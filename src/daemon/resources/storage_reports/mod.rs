@@ -12,13 +12,13 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use self::changes::{StorageChange, Tracker};
+use super::node::Node;
 use crate::cluster::agent::tools::{AttributeScope, ToolReply, ToolRequest};
 use crate::cluster::report::timeline::StorageKind;
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
 use crate::cluster::storage::{self, StorageCondition, StorageEvent, StorageReport};
-use crate::daemon::member;
-use crate::daemon::node::Node;
+use crate::daemon::host::membership;
 use crate::engine::ObserverCallback;
 use crate::io::clock;
 use crate::manager::Manager;
@@ -160,7 +160,7 @@ pub(in crate::daemon) async fn publish(node: Arc<Node>) {
         let _ = tokio::time::timeout(CHECK_INTERVAL, reports.changed.notified()).await;
         match node.try_manager() {
             Some(manager) => reports.commit(&manager).await,
-            None if member::is_member(&node) => {}
+            None if membership::is_member(&node) => {}
             // A cluster that this node joins later has no use for what happened before.
             None => reports.resources().values_mut().for_each(|queue| queue.waiting.clear()),
         }

@@ -7,15 +7,14 @@
 //! A client is recorded after it has opened the volume, so that opening never waits for the log.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::lock;
+use super::node::Node;
 use crate::cluster::catalog::{self, CatalogError, Edit, VolumeClient, VolumeMounts};
 use crate::cluster::state::ClusterState;
-use crate::daemon::node::Node;
 use crate::engine::{ClientChange, ClientIdentity, ClientRegistry, ExportRules};
 use crate::manager::Manager;
 
@@ -27,7 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The client registries of this node's resources.
 #[derive(Debug, Default)]
-pub(super) struct Registries {
+pub(in crate::daemon) struct Registries {
     by_name: Mutex<BTreeMap<String, Arc<ClientRegistry>>>,
     /// The mounts with their revision. The lock also keeps older rules from overwriting newer ones.
     mounts: Mutex<Option<(u64, VolumeMounts)>>,
@@ -38,7 +37,7 @@ pub(super) struct Registries {
 
 /// Returns the registry for a resource that is about to start, with the current rules.
 pub(in crate::daemon) fn registry_for_start(node: &Node, name: &str) -> Arc<ClientRegistry> {
-    let all = &node.volumes.clients;
+    let all = &node.clients;
     let new = || Arc::new(ClientRegistry::new(all.changed.clone()));
     let registry = Arc::clone(lock(&all.by_name).entry(name.to_owned()).or_insert_with(new));
     match node.try_manager() {
@@ -50,12 +49,12 @@ pub(in crate::daemon) fn registry_for_start(node: &Node, name: &str) -> Arc<Clie
 
 /// Returns the registry of a resource that runs, or has unrecorded changes.
 pub(in crate::daemon) fn registry(node: &Node, name: &str) -> Option<Arc<ClientRegistry>> {
-    lock(&node.volumes.clients.by_name).get(name).cloned()
+    lock(&node.clients.by_name).get(name).cloned()
 }
 
 /// Gives one resource, or all, the rules of the latest cluster state.
 pub(in crate::daemon) fn apply_rules(node: &Node, manager: &Manager, only: Option<&str>) {
-    let all = &node.volumes.clients;
+    let all = &node.clients;
     let mut cached = lock(&all.mounts);
     let state = manager.consensus().latest();
     cached.take_if(|(revision, _)| *revision != state.revision());
@@ -79,7 +78,7 @@ pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
 async fn follow_rules(node: &Weak<Node>, manager: &Weak<Manager>) -> Option<()> {
     let mut states = manager.upgrade()?.consensus().state();
     // The previous manager may have belonged to another cluster, with the same revision number.
-    *lock(&node.upgrade()?.volumes.clients.mounts) = None;
+    *lock(&node.upgrade()?.clients.mounts) = None;
     loop {
         apply_rules(&*node.upgrade()?, &*manager.upgrade()?, None);
         states.changed().await.ok()?;
@@ -88,7 +87,7 @@ async fn follow_rules(node: &Weak<Node>, manager: &Weak<Manager>) -> Option<()> 
 
 async fn follow_clients(node: &Weak<Node>, manager: &Weak<Manager>) -> Option<()> {
     let mut states = manager.upgrade()?.consensus().state();
-    let mut changed = node.upgrade()?.volumes.clients.changed.subscribe();
+    let mut changed = node.upgrade()?.clients.changed.subscribe();
     loop {
         let (node, manager) = (node.upgrade()?, manager.upgrade()?);
         let result = record(&node, &manager).await;
@@ -108,7 +107,7 @@ async fn follow_clients(node: &Weak<Node>, manager: &Weak<Manager>) -> Option<()
 
 /// Commits the arrivals and departures of this node's clients. They are dropped while a member is too old to store them.
 pub(in crate::daemon) async fn record(node: &Node, manager: &Manager) -> Result<(), CatalogError> {
-    let all = &node.volumes.clients;
+    let all = &node.clients;
     let _turn = all.recording.lock().await;
     let reports: Vec<Report> = {
         let mut by_name = lock(&all.by_name);
@@ -173,4 +172,8 @@ impl Report {
         let connected: Vec<_> = self.connected.iter().filter(|_| is_holder).map(|it| record_of(node, it)).collect();
         Some(catalog::updated_clients(&volume.clients, &changes, &connected)).filter(|new| *new != volume.clients)
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,8 +8,9 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::node::Node;
 use super::probe::CALL_TIMEOUT;
-use super::volume::node_list;
+use super::probe::node_list;
 use crate::cluster::catalog::{
     self, CatalogError, DEFAULT_POOL, Edit, GrantChange, QUORUM_OPTIONS, Volume, VolumeCopy,
 };
@@ -18,7 +19,6 @@ use crate::cluster::state::{ClusterState, MemberKind};
 use crate::config::syntax::Options;
 use crate::config::{Config, MetaDisk, ResolveError, Resource};
 use crate::daemon::host::member_calls;
-use crate::daemon::node::Node;
 use crate::daemon::resources::generation_ids;
 use crate::daemon::storage::volumes::definition;
 use crate::manager::Manager;
@@ -48,7 +48,7 @@ pub(in crate::daemon) struct ExistingCopy {
     is_in_sync: bool,
 }
 
-pub(super) async fn adopt(
+pub(in crate::daemon) async fn adopt(
     manager: &Manager,
     state: &ClusterState,
     name: &str,

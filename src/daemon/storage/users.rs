@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::node::Node;
 use super::probe::CALL_TIMEOUT;
 use crate::cluster::catalog::{self, CatalogError, Edit, MountState, VolumeClient};
 use crate::daemon::host::member_calls;
-use crate::daemon::node::Node;
-use crate::daemon::storage::volumes::clients;
+use crate::daemon::resources::clients;
 use crate::engine::ClientIdentity;
 use crate::io::task::{boxed, spawn};
 use crate::manager::agents::volume_users;
@@ -35,7 +35,7 @@ const NAMED_MAX: usize = 8;
 
 /// A command that replaces or deletes the data of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
+pub(in crate::daemon) enum Action {
     Delete,
     Rollback,
     Restore,
@@ -100,7 +100,7 @@ fn describe(node: &Node, client: &ClientIdentity) -> String {
 }
 
 /// Lists the users of a volume on all its online hosts. For a resource from `.res` files, only this node is searched.
-pub(super) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserView> {
+pub(in crate::daemon) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserView> {
     let manager = node.try_manager();
     let replies = match manager.as_ref().filter(|it| it.consensus().latest().catalog().volumes.contains_key(name)) {
         Some(manager) => ask_hosts(manager, name).await,
@@ -150,7 +150,7 @@ async fn ask_hosts(manager: &Arc<Manager>, name: &str) -> Vec<(String, Result<Lo
 }
 
 /// Refuses `action` while the volume has users. If it `is_forced`, returns a warning about each of them instead.
-pub(super) async fn check(
+pub(in crate::daemon) async fn check(
     node: &Arc<Node>,
     name: &str,
     action: Action,
@@ -224,7 +224,7 @@ fn clauses(name: &str, users: &[UserView]) -> Vec<String> {
 }
 
 /// Runs the check of `restore`, which then writes as an NBD client. With `begins`, also gives a volume its new contents id.
-pub(super) async fn prepare_restore(
+pub(in crate::daemon) async fn prepare_restore(
     node: &Arc<Node>,
     name: &str,
     is_forced: bool,

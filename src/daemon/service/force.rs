@@ -105,7 +105,9 @@ async fn record_rules(
         let message = format!("a disk of {name} is not attached on this node; nothing was changed");
         return Err(RequestError::Cluster { message, is_usage: false, next: Some(format!("why {name}")) });
     }
-    let mut set = multi_copy.map(|_| super::copy_set(&node.config_for(name)?, name)).transpose()?;
+    let mut set = multi_copy
+        .map(|_| crate::daemon::resources::multi_copy::copy_set(&node.config_for(name)?, name))
+        .transpose()?;
     if let Some(set) = &mut set {
         set.site = set.site_of(node.name()).unwrap_or_default();
     }

@@ -1,0 +1,128 @@
+//! Whether this node belongs to a cluster, and access to its cluster manager.
+
+use std::fs::DirBuilder;
+use std::net::SocketAddr;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use serde::{Deserialize, Serialize};
+
+use super::node::Node;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::volume_files;
+use crate::io::files;
+use crate::manager::Manager;
+
+/// The settings that a member needs even without its Raft log, stored in `listen.json`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::daemon) struct MemberFile {
+    /// The addresses on which the member listens.
+    pub(in crate::daemon) listen: Vec<SocketAddr>,
+    /// Whether the cluster uses the short (tight) timeouts. This is the same on all members.
+    pub(in crate::daemon) is_tight: bool,
+    /// The addresses of the other members, which this member contacts if its log is lost.
+    pub(in crate::daemon) others: Vec<SocketAddr>,
+    /// The resources that an operator has promoted outside the cluster. The manager does not run while there are any.
+    pub(in crate::daemon) alone: Vec<String>,
+}
+
+impl MemberFile {
+    pub(in crate::daemon) const FILE: &str = "listen.json";
+
+    pub(in crate::daemon) fn read(node: &Node) -> Result<Self, RequestError> {
+        let path = directory(node).join(Self::FILE);
+        let text = std::fs::read(&path).map_err(|error| cluster_error(format!("{}: {error}", path.display())))?;
+        serde_json::from_slice(&text).map_err(|error| cluster_error(format!("{}: {error}", path.display())))
+    }
+
+    pub(in crate::daemon) fn write(&self, node: &Node) -> Result<(), RequestError> {
+        let text = serde_json::to_vec(self).expect("addresses serialize as strings");
+        let path = directory(node).join(Self::FILE);
+        let is_made = DirBuilder::new().recursive(true).mode(0o700).create(directory(node));
+        is_made
+            .and_then(|()| files::replace(&path, &text))
+            .map_err(|source| RequestError::System { action: format!("write {}", path.display()), source })
+    }
+}
+
+/// Returns the directory that holds the member's identity and Raft log.
+pub(in crate::daemon) fn directory(node: &Node) -> PathBuf {
+    node.state_dir().join("cluster")
+}
+
+/// Whether this node belongs to a cluster. One whose log is missing still does, and rejoins.
+pub(in crate::daemon) fn is_member(node: &Node) -> bool {
+    let exists = |name: &str| match std::fs::metadata(directory(node).join(name)) {
+        Ok(_) => true,
+        Err(error) => error.raw_os_error() == Some(nix::errno::Errno::EIO as i32),
+    };
+    // Both files of the store are written after a join has succeeded, and so are the other members' addresses.
+    exists("log") || exists("log-end") || MemberFile::read(node).is_ok_and(|member_file| !member_file.others.is_empty())
+}
+
+pub(in crate::daemon) fn cluster_error(message: String) -> RequestError {
+    RequestError::Cluster { message, is_usage: false, next: None }
+}
+
+/// Returns the warning that heads every status while a resource is promoted outside the cluster.
+pub(in crate::daemon) fn alone_warning(node: &Node) -> Option<String> {
+    let alone = MemberFile::read(node).ok().map(|member_file| member_file.alone).filter(|alone| !alone.is_empty())?;
+    let warning = format!(
+        "WARNING: {} was promoted on this node outside the cluster: another node could serve it too, and no \
+         service is managed. Run `shimai cluster resume` to rejoin",
+        alone.join(", ")
+    );
+    let outdated = alone.iter().filter_map(|name| {
+        let command = volume_files::stopped_for(node, name)?;
+        Some(format!(
+            "WARNING: {name} has the data from before a `shimai {command}` whose outcome this node does not know; if the cluster has completed it, copy out what you write before you run `shimai cluster resume`"
+        ))
+    });
+    Some([warning].into_iter().chain(outdated).collect::<Vec<_>>().join("\n"))
+}
+
+/// Returns the cluster manager, or the reason why none runs.
+pub(in crate::daemon) async fn manager(node: &Node) -> Result<Arc<Manager>, RequestError> {
+    let manager = node.manager.read().await.clone();
+    manager.ok_or_else(|| match membership::is_member(node) {
+        true => cluster_error(no_manager_message(node)),
+        false => RequestError::Cluster {
+            message: "this node is not in a cluster; create one here, or join one".into(),
+            is_usage: false,
+            next: Some("cluster init NAME".into()),
+        },
+    })
+}
+
+/// Returns the message that explains why this member's manager is not running.
+pub(in crate::daemon) fn no_manager_message(node: &Node) -> String {
+    let unknown = "the manager of this node is not running, or is waiting to rejoin the cluster; see the daemon's log";
+    membership::alone_warning(node).or_else(|| node.store_error.get()).unwrap_or_else(|| unknown.to_owned())
+}
+
+/// Why the manager does not run, while it is waiting for its store.
+#[derive(Debug, Default)]
+pub(in crate::daemon) struct StoreProblem(Mutex<Option<String>>);
+
+impl StoreProblem {
+    fn lock(&self) -> MutexGuard<'_, Option<String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn get(&self) -> Option<String> {
+        self.lock().clone()
+    }
+
+    pub(in crate::daemon) fn clear(&self) {
+        *self.lock() = None;
+    }
+
+    /// Records the problem, and logs it if it is new.
+    pub(in crate::daemon) fn report(&self, problem: String) {
+        if self.lock().replace(problem.clone()).as_ref() != Some(&problem) {
+            tracing::error!("{problem}");
+        }
+    }
+}

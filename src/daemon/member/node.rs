@@ -1,0 +1,34 @@
+//! The part of the daemon's state that `member` uses.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use crate::daemon::member::member_recovery::StoreRecovery;
+use crate::daemon::monitoring;
+
+/// This node with all its parts.
+#[derive(Debug)]
+pub(in crate::daemon) struct Node {
+    below: Arc<monitoring::node::Node>,
+    /// What restarts the manager after its store has failed.
+    pub(in crate::daemon) recovery: StoreRecovery,
+    pub(in crate::daemon) replacement: super::replacement::Replacement,
+}
+
+impl Deref for Node {
+    type Target = Arc<monitoring::node::Node>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.below
+    }
+}
+
+impl Node {
+    pub(in crate::daemon) fn new(below: monitoring::node::Node) -> Self {
+        Self {
+            below: Arc::new(below),
+            recovery: StoreRecovery::default(),
+            replacement: super::replacement::Replacement::new(),
+        }
+    }
+}

@@ -1,0 +1,346 @@
+//! The part of the daemon's state that `resources` uses: the resources that are up, and their start.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::broadcast;
+
+use crate::config::{Config, ResolveError, Resource};
+use crate::control::status::events::HandlerCall;
+use crate::daemon::host;
+use crate::daemon::host::node::ShutdownPhase;
+use crate::engine::shared_port::ExportSource;
+use crate::engine::specification::Extensions;
+use crate::engine::{NbdListen, ResyncOrder};
+use crate::io::descriptor::Descriptor;
+use crate::io::random::fill_random;
+use crate::io::task::spawn;
+
+use super::nbd_ports::{self, NbdPorts};
+use super::resource_locks::ResourceLocks;
+use super::resync_cycle;
+use super::running::RunningResource;
+use super::{managed, node_ids};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::{config_files, volume_files};
+use crate::daemon::settings::{ManagerLink, ResourceContext, digests, extended_specification};
+
+/// The number of handler start and exit events buffered for `events` clients. An incident causes a few per resource,
+/// and may hit a hundred resources at once.
+const HANDLER_CALLS_MAX: usize = 1024;
+
+/// This node with its resources.
+#[derive(Debug)]
+pub(in crate::daemon) struct Node {
+    below: Arc<host::node::Node>,
+    /// The NBD listening sockets passed in by socket activation, each with its name.
+    activated_sockets: Vec<(String, Descriptor)>,
+    running: Mutex<BTreeMap<String, Arc<RunningResource>>>,
+    /// The error of each resource's last failed `up`. A failed `up` leaves no other state that `why` could inspect.
+    up_failures: Mutex<BTreeMap<String, String>>,
+    /// The `resync-after` ordering between resources.
+    resync_order: ResyncOrder,
+    /// The channel on which resources report handler starts and exits.
+    handler_calls: broadcast::Sender<HandlerCall>,
+    /// The resources that the cluster manager controls, each with its channel for events to the manager.
+    managed: Mutex<BTreeMap<String, ManagerLink>>,
+    pub(in crate::daemon) copy_manager: super::multi_copy::ManagerSlot,
+    /// The per-resource locks for bringing a resource up or down.
+    pub(in crate::daemon) resource_locks: ResourceLocks,
+    pub(in crate::daemon) nbd_ports: NbdPorts,
+    pub(in crate::daemon) storage_reports: Arc<super::storage_reports::StorageReports>,
+    pub(in crate::daemon) clients: super::clients::Registries,
+    pub(in crate::daemon) predecessors: super::predecessors::Predecessors,
+    /// Notified when a resource has started, and so exports no snapshot yet.
+    pub(in crate::daemon) resource_started: tokio::sync::Notify,
+    /// The port that serves all resources by export name.
+    pub(in crate::daemon) shared_port: Option<SocketAddr>,
+    /// Held for reading while a resource starts. Shutdown takes it for writing once, so that it sees every resource.
+    starting: tokio::sync::RwLock<()>,
+}
+
+impl Deref for Node {
+    type Target = Arc<host::node::Node>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.below
+    }
+}
+
+impl Node {
+    pub(in crate::daemon) fn new(
+        below: host::node::Node,
+        activated_sockets: Vec<(String, Descriptor)>,
+        shared_port: Option<SocketAddr>,
+    ) -> Self {
+        Self {
+            below: Arc::new(below),
+            activated_sockets,
+            running: Mutex::default(),
+            up_failures: Mutex::default(),
+            resync_order: ResyncOrder::default(),
+            handler_calls: broadcast::Sender::new(HANDLER_CALLS_MAX),
+            managed: Mutex::default(),
+            copy_manager: super::multi_copy::ManagerSlot::default(),
+            resource_locks: ResourceLocks::default(),
+            nbd_ports: NbdPorts::default(),
+            storage_reports: Arc::default(),
+            clients: super::clients::Registries::default(),
+            predecessors: super::predecessors::Predecessors::default(),
+            resource_started: tokio::sync::Notify::default(),
+            shared_port,
+            starting: tokio::sync::RwLock::default(),
+        }
+    }
+
+    /// Subscribes to all future handler starts and exits.
+    pub(in crate::daemon) fn handler_calls(&self) -> broadcast::Receiver<HandlerCall> {
+        self.handler_calls.subscribe()
+    }
+
+    fn running(&self) -> MutexGuard<'_, BTreeMap<String, Arc<RunningResource>>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn managed(&self) -> MutexGuard<'_, BTreeMap<String, ManagerLink>> {
+        self.managed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Puts a resource under the cluster manager's control from its next start. The resource reports to the manager
+    /// through `manager_link`.
+    pub(in crate::daemon) fn manage(&self, name: &str, manager_link: ManagerLink) {
+        self.managed().insert(name.to_owned(), manager_link);
+    }
+
+    /// Removes a resource from the cluster manager's control, after the manager has brought it down.
+    pub(in crate::daemon) fn unmanage_one(&self, name: &str) {
+        self.managed().remove(name);
+    }
+
+    /// Removes all resources from the cluster manager's control, and returns them.
+    pub(in crate::daemon) fn unmanage_all(&self) -> Vec<(String, ManagerLink)> {
+        std::mem::take(&mut *self.managed()).into_iter().collect()
+    }
+
+    /// Whether grants control promotion of the resource. Returns `None` unless the cluster manager runs it.
+    pub(in crate::daemon) fn has_grants(&self, name: &str) -> Option<bool> {
+        self.managed().get(name).map(|manager_link| manager_link.has_grants)
+    }
+
+    /// Returns the named resource if it is up.
+    pub(in crate::daemon) fn find(&self, name: &str) -> Option<Arc<RunningResource>> {
+        self.running().get(name).cloned()
+    }
+
+    /// Returns the named resource, or an error if it is not up.
+    pub(in crate::daemon) fn require(&self, name: &str) -> Result<Arc<RunningResource>, RequestError> {
+        if let Some(running) = self.find(name) {
+            return Ok(running);
+        }
+        // If the configuration has errors, it cannot show whether the resource is unknown.
+        if let Ok(config) = self.config_for(name) {
+            self.resolve(&config, name)?;
+        }
+        Err(RequestError::NotUp { name: name.to_owned() })
+    }
+
+    /// Returns the names that `all` expands to: the resources configured for this node, plus its catalog volumes and any
+    /// others that are up.
+    pub(in crate::daemon) fn all(&self) -> Result<Vec<String>, RequestError> {
+        let running =
+            Vec::from_iter(self.names().into_iter().chain(volume_files::defined_names(self)).collect::<BTreeSet<_>>());
+        match self.config(None).and_then(|config| self.configured(&config)) {
+            Ok(mut names) => {
+                names.extend(running.into_iter().filter(|name| !names.contains(name)).collect::<Vec<_>>());
+                Ok(names)
+            }
+            Err(error) if running.is_empty() => Err(error),
+            // A configuration error must not block access to running resources.
+            Err(_) => Ok(running),
+        }
+    }
+
+    /// Returns the sorted names of all resources that are up.
+    pub(in crate::daemon) fn names(&self) -> Vec<String> {
+        self.running().keys().cloned().collect()
+    }
+
+    /// The resources that are up, for the shared NBD port.
+    pub(in crate::daemon) fn export_sources(&self) -> Vec<ExportSource> {
+        self.running().values().map(|running| running.export_source()).collect()
+    }
+
+    /// Removes a resource whose thread has ended, unless a newer one with the same name has replaced it.
+    pub(in crate::daemon) fn forget(&self, ended: &Arc<RunningResource>) {
+        let mut running = self.running();
+        if running.get(ended.name()).is_some_and(|running| Arc::ptr_eq(running, ended)) {
+            running.remove(ended.name());
+            // The resource was up, so an earlier attach or connect error does not explain why it is down now.
+            self.record_up_result(ended.name(), &Ok(()));
+        }
+    }
+
+    /// Waits until every resource that is starting has been registered. No more can start once shutdown has begun.
+    pub(in crate::daemon) async fn wait_for_starts(&self) {
+        let _starting = self.starting.write().await;
+    }
+
+    /// Records the error of a failed `up`, or clears it on success.
+    pub(in crate::daemon) fn record_up_result(&self, name: &str, result: &Result<(), RequestError>) {
+        let mut failures = self.up_failures.lock().unwrap_or_else(PoisonError::into_inner);
+        match result {
+            Ok(()) => drop(failures.remove(name)),
+            Err(error) => drop(failures.insert(name.to_owned(), error.to_string())),
+        }
+    }
+
+    /// Returns the error of the resource's last `up`, if that failed.
+    pub(in crate::daemon) fn up_failure(&self, name: &str) -> Option<String> {
+        self.up_failures.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+    }
+
+    /// Resolves a resource's configuration for this node. The definition of a catalog volume takes precedence over
+    /// `config`, which may still have the resource from before it was adopted.
+    pub(in crate::daemon) fn resolve(&self, config: &Config, name: &str) -> Result<Resource, RequestError> {
+        let path = volume_files::definition_path(self, name).filter(|path| path != Path::new(config.main_file()));
+        let definition = path.map(|path| config_files::load(Some(&path))).transpose()?;
+        let config = definition.as_ref().unwrap_or(config);
+        let mut resource = config.resolve(name, self.name()).map_err(|error| {
+            let message = error.to_string();
+            match error {
+                ResolveError::UnknownResource { .. } | ResolveError::NotForThisNode { .. } => {
+                    RequestError::Unknown { message: self.why_not_a_host(name).unwrap_or(message) }
+                }
+                ResolveError::Stacked { .. } => RequestError::Unsupported { message },
+                _ => RequestError::Configuration { message },
+            }
+        })?;
+        if let Some(running) = self.find(name) {
+            node_ids::keep(config, &running.resource(), &mut resource);
+        }
+        Ok(resource)
+    }
+
+    /// The message for a catalog volume that other nodes have.
+    fn why_not_a_host(&self, name: &str) -> Option<String> {
+        let state = self.try_manager()?.consensus().latest();
+        let volume =
+            state.catalog().volumes.get(name).filter(|it| !it.copies.is_empty() && it.host(self.name()).is_none())?;
+        let hosts = Vec::from_iter(volume.hosts().map(|(node, _)| node.as_str())).join(", ");
+        Some(format!("this node is not a host of the volume {name}; run the command on one of these nodes: {hosts}"))
+    }
+
+    /// Refuses a resource that is part of a `resync-after` cycle.
+    pub(in crate::daemon) fn refuse_resync_cycle(
+        &self,
+        config: &Config,
+        wanted: &Resource,
+    ) -> Result<(), RequestError> {
+        let names = config.resources().iter().map(|resource| &resource.name);
+        let configured: Vec<Resource> = names.filter_map(|name| config.resolve(name, self.name()).ok()).collect();
+        resync_cycle::refusal(&configured, wanted).map_or(Ok(()), |refusal| Err(RequestError::Refused(refusal)))
+    }
+
+    /// Starts a resource's thread. The resource begins as Secondary, diskless and disconnected.
+    pub(in crate::daemon) async fn start(
+        &self,
+        config: &Config,
+        resource: Resource,
+    ) -> Result<Arc<RunningResource>, RequestError> {
+        let _starting = self.starting.read().await;
+        if *self.shutdown_phase.borrow() != ShutdownPhase::NotRequested {
+            return Err(RequestError::ShuttingDown);
+        }
+        self.refuse_resync_cycle(config, &resource)?;
+        let multi_copy = super::multi_copy::prepare_start(self, config, &resource)?;
+        let mut seed = [0; 32];
+        fill_random(&mut seed).map_err(|source| RequestError::System { action: "get random bytes".into(), source })?;
+        let mut nbd = vec![NbdListen::Unix(self.nbd_socket(&resource.name))];
+        let nbd_port_offset = nbd_ports::claim(self, config, &resource.name).await?;
+        nbd.extend(nbd_ports::listeners(self, &resource.name, nbd_port_offset.unwrap_or(0))?);
+        let configuration = std::path::absolute(config.main_file()).unwrap_or_else(|_| config.main_file().into());
+        let state_dir = Some(self.arguments().state_dir.clone());
+        let (direct, resync_order) = (!self.arguments().buffered, self.resync_order.clone());
+        let run_dir = &self.arguments().run_dir;
+        let run_dir = std::path::absolute(run_dir).unwrap_or_else(|_| run_dir.clone());
+        let node = self.name().to_owned();
+        let resume = self.predecessors.spec_for(&run_dir, &resource.name, &configuration);
+        let spec = extended_specification(
+            &resource,
+            ResourceContext {
+                nbd,
+                nbd_passed: self.activated_sockets_for(&resource.name, self.is_only_resource(config, &resource.name)),
+                nbd_limits: self.arguments().nbd_limits(),
+                nbd_tls: self.certificates.nbd(self.arguments()),
+                link_tls: managed::link_tls(self, &resource.name),
+                busy_poll: Duration::from_micros(self.arguments().busy_poll),
+                configuration,
+                run_dir,
+                node,
+                state_dir,
+                direct,
+                resync_order,
+                manager: self.managed().get(&resource.name).cloned(),
+                handler_calls: self.handler_calls.clone(),
+                seed,
+            },
+        )?;
+        let name = resource.name.clone();
+        resource.link_warnings().iter().for_each(|warning| tracing::warn!(resource = name, "{warning}"));
+        let extensions = Extensions {
+            digests: digests(&resource)?,
+            swapped_node_ids: node_ids::swapped(config, &resource, self.state_dir()),
+            shared_port: self.shared_port,
+            nbd_port_offset,
+            resume: Some(resume),
+            multi_copy,
+            clients: super::clients::registry_for_start(self, &name),
+        };
+        let running = Arc::new(RunningResource::start(spec, extensions, resource).await?);
+        running.observe(self.storage_reports.observer(&name));
+        let sizes = running.watch_differences();
+        spawn(super::differences::report_to_cluster(Arc::clone(&self.manager), name.clone(), sizes));
+        let (run_dir, sizes) = (self.run_dir().to_owned(), running.watch_sizes());
+        super::multi_copy::forward_views(self, &running, sizes.clone());
+        spawn(super::local_devices::grow_on_resize(run_dir, Arc::downgrade(&running), sizes));
+        self.running().insert(name, Arc::clone(&running));
+        self.resource_started.notify_one();
+        super::automatic_options::apply(self, config, &running)?;
+        Ok(running)
+    }
+
+    /// The addresses of the TCP listeners that systemd has passed.
+    pub(in crate::daemon) fn activated_tcp_ports(&self) -> impl Iterator<Item = SocketAddr> {
+        self.activated_sockets.iter().filter_map(|(_, socket)| crate::io::tcp::local_address(socket).ok())
+    }
+
+    pub(in crate::daemon) fn has_activated_sockets(&self) -> bool {
+        !self.activated_sockets.is_empty()
+    }
+
+    /// The path of a resource's unix socket for NBD clients.
+    pub(in crate::daemon) fn nbd_socket(&self, resource: &str) -> PathBuf {
+        self.arguments().run_dir.join(format!("{resource}.nbd"))
+    }
+
+    /// Whether a resource that is about to start is the only one in the user's configuration, and no other one of that
+    /// configuration is up.
+    fn is_only_resource(&self, config: &Config, name: &str) -> bool {
+        let is_only = |config: &Config| matches!(config.resources(), [only] if only.name == name);
+        let is_volume = |name: &str| volume_files::definition_path(self, name).is_some();
+        !self.activated_sockets.is_empty()
+            && if is_volume(name) { self.config(None).is_ok_and(|config| is_only(&config)) } else { is_only(config) }
+            && self.names().iter().all(|other| is_volume(other))
+    }
+
+    /// Returns the activated sockets whose `FileDescriptorName=` is `resource`. An unnamed socket is used only if this
+    /// is the only resource.
+    fn activated_sockets_for(&self, resource: &str, is_alone: bool) -> Vec<Descriptor> {
+        let is_ours = |name: &str| name == resource || is_alone && (name == "unknown" || name.ends_with(".socket"));
+        self.activated_sockets.iter().filter(|(name, _)| is_ours(name)).map(|(_, socket)| socket.clone()).collect()
+    }
+}

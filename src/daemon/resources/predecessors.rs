@@ -1,0 +1,47 @@
+//! What the start of a resource continues of the previous daemon, and records for the next one.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::engine::{Predecessor, ResumeFile, ResumeSpec};
+
+#[derive(Debug, Default)]
+pub(in crate::daemon) struct Predecessors {
+    pending: Mutex<Pending>,
+}
+
+#[derive(Debug, Default)]
+struct Pending {
+    /// The promotions that the next start of each resource is to continue.
+    predecessors: BTreeMap<String, Predecessor>,
+    /// The file that each resource was last started from.
+    configurations: BTreeMap<String, PathBuf>,
+}
+
+impl Predecessors {
+    fn pending(&self) -> MutexGuard<'_, Pending> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(in crate::daemon) fn insert(&self, name: String, predecessor: Predecessor) {
+        self.pending().predecessors.insert(name, predecessor);
+    }
+
+    pub(in crate::daemon) fn remove(&self, name: &str) -> Option<Predecessor> {
+        self.pending().predecessors.remove(name)
+    }
+
+    /// What the thread of a starting resource needs. Only its first start can continue a promotion.
+    pub(in crate::daemon) fn spec_for(&self, run_dir: &Path, name: &str, configuration: &Path) -> ResumeSpec {
+        let mut pending = self.pending();
+        pending.configurations.insert(name.to_owned(), configuration.to_owned());
+        let predecessor = pending.predecessors.remove(name);
+        ResumeSpec { path: ResumeFile::path(run_dir, name), configuration: configuration.to_owned(), predecessor }
+    }
+
+    /// The file that a running resource was started from.
+    pub(in crate::daemon) fn configuration_of(&self, name: &str) -> Option<PathBuf> {
+        self.pending().configurations.get(name).cloned()
+    }
+}

@@ -1,0 +1,35 @@
+//! The part of the daemon's state that `storage` uses.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use crate::daemon::devices;
+use crate::daemon::storage::volumes::LocalVolumes;
+
+/// This node with its pools, volumes and snapshots.
+#[derive(Debug)]
+pub(in crate::daemon) struct Node {
+    below: Arc<devices::node::Node>,
+    pub(in crate::daemon) snapshots: super::snapshots::Snapshots,
+    pub(in crate::daemon) pool_usage: super::pools::UsageCache,
+    pub(in crate::daemon) volumes: LocalVolumes,
+}
+
+impl Deref for Node {
+    type Target = Arc<devices::node::Node>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.below
+    }
+}
+
+impl Node {
+    pub(in crate::daemon) fn new(below: devices::node::Node) -> Self {
+        Self {
+            below: Arc::new(below),
+            snapshots: super::snapshots::Snapshots::default(),
+            pool_usage: super::pools::UsageCache::default(),
+            volumes: LocalVolumes::default(),
+        }
+    }
+}

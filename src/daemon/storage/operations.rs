@@ -1,0 +1,54 @@
+//! The leader's part in the operations on volumes.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use crate::cluster::catalog;
+use crate::cluster::catalog::Edit;
+use crate::daemon::storage::rebuild;
+use crate::manager::Manager;
+
+/// The pause before the leader tries again to commit or undo operations.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// While this member is the leader, commits or undoes the operations that a change of the cluster has made due, such as the loss of a
+/// node, and rebuilds lost copies. Runs until the manager ends.
+pub(in crate::daemon) async fn advance_operations(manager: Weak<Manager>) {
+    tokio::join!(commit_due_changes(&manager), rebuild::run(&manager));
+}
+
+async fn commit_due_changes(manager: &Weak<Manager>) {
+    let Some(consensus) = manager.upgrade().map(|manager| manager.consensus().clone()) else { return };
+    let (mut states, mut leadership) = (consensus.state(), consensus.leadership());
+    drop(consensus);
+    loop {
+        let (state, is_leader) =
+            (Arc::clone(&states.borrow_and_update()), leadership.borrow_and_update().reign.is_some());
+        let catalog = state.catalog();
+        let has_work = catalog.volumes.values().any(|volume| volume.operation.is_some())
+            || catalog.tombstones.values().any(|tombstone| !state.members.contains_key(&tombstone.node));
+        let has_copy_changes = is_leader && catalog::has_due_copy_changes(&state);
+        if is_leader && has_work || has_copy_changes {
+            let Some(manager) = manager.upgrade() else { return };
+            let advance = |edit: &mut Edit<'_>| {
+                catalog::advance(edit);
+                Ok(())
+            };
+            let advance_copies = |edit: &mut Edit<'_>| {
+                catalog::advance_copies(edit);
+                Ok(())
+            };
+            if manager.update_catalog(advance).await.is_err()
+                || has_copy_changes && manager.update_catalog(advance_copies).await.is_err()
+            {
+                drop(manager);
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            }
+        }
+        tokio::select! {
+            result = states.changed() => if result.is_err() { return },
+            result = leadership.changed() => if result.is_err() { return },
+        }
+    }
+}
