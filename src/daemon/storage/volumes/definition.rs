@@ -8,6 +8,7 @@ use crate::cluster::catalog::{self, CatalogError, NewCopy, QUORUM_OPTIONS, Volum
 use crate::cluster::state::ClusterState;
 use crate::config::options::{self, OptionSpec, Section, Settable};
 use crate::config::{Config, MemoryFiles, check_override};
+use crate::daemon::host::volume_files::MEMBER_TLS_LINE;
 use crate::daemon::settings::{digest, extended_settings};
 use crate::model::copies::{CopyHost, CopySet};
 use crate::model::names::nearest;
