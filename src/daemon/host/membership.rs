@@ -86,7 +86,7 @@ pub(in crate::daemon) fn alone_warning(node: &Node) -> Option<String> {
 /// Returns the cluster manager, or the reason why none runs.
 pub(in crate::daemon) async fn manager(node: &Node) -> Result<Arc<Manager>, RequestError> {
     let manager = node.manager.read().await.clone();
-    manager.ok_or_else(|| match membership::is_member(node) {
+    manager.ok_or_else(|| match is_member(node) {
         true => cluster_error(no_manager_message(node)),
         false => RequestError::Cluster {
             message: "this node is not in a cluster; create one here, or join one".into(),
