@@ -98,8 +98,8 @@ fn every_allowed_import_is_used() {
 fn an_import_by_crate_name_is_checked_too() {
     let by_name = "//! Words.\nuse shimai_model::ids;\nuse shimai_manager::Manager;\n";
     assert_eq!(lines(forbidden_imports("src/replica/peer.rs", by_name)), [3]);
-    assert_eq!(lines(forbidden_imports("crates/cluster/src/state.rs", by_name)), [3]);
-    assert_eq!(forbidden_imports("crates/cluster/src/state.rs", "//! Words.\nuse crate::config::Options;\n"), []);
+    assert_eq!(lines(forbidden_imports("crates/cluster/src/state/mod.rs", by_name)), [3]);
+    assert_eq!(forbidden_imports("crates/cluster/src/state/mod.rs", "//! Words.\nuse crate::config::Options;\n"), []);
 }
 
 #[test]

@@ -5,15 +5,16 @@ mod copies;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::commands;
 use crate::configuration::Configuration;
+use crate::grants::quorum::VoterSet;
 use crate::grants::{Grantee, Record as GrantRecord};
-use crate::history::Report;
-use crate::plan::Plan;
-use crate::quorum::VoterSet;
 use crate::report::overview::Overview;
+use crate::scheduler::{effective, schedule};
+use crate::state::history::Report;
 use crate::state::{ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Revision};
+use crate::status::plan::Plan;
 use crate::status::{OperationRecord, Timestamp};
-use crate::{commands, effective, schedule};
 
 const INCARNATION: Incarnation = Incarnation { counter: 1, random: 1 };
 

@@ -17,8 +17,8 @@ use super::{
     Edit, Failure, GrantChange, MountState, Operation, OperationKind, Progress, Snapshot, SnapshotPart, SnapshotState,
     Source, Stage, Volume, VolumeCopy, copy_set, format_size, holder, is_in_sync, is_online, resources,
 };
-use crate::report::timeline::StorageKind;
 use crate::state::ClusterState;
+use crate::state::timeline::StorageKind;
 use shimai_model::copies::CopySet;
 
 /// Commits or undoes every operation that is due, and drops the tombstones of nodes that have left the cluster.

@@ -22,8 +22,8 @@ use super::{
     Edit, GrantChange, Operation, OperationKind, Stage, Volume, copy_set, delete_snapshot, is_in_sync, is_leaving,
     is_online, resources,
 };
-use crate::report::timeline::StorageKind;
 use crate::state::ClusterState;
+use crate::state::timeline::StorageKind;
 use shimai_model::copies::CopySet;
 
 /// A change of a multi-copy volume that the leader has to commit.

@@ -20,7 +20,7 @@ use super::{
     SNAPSHOTS_MAX, Source, Stage, Volume, VolumeCopy, format_size, holder, is_asynchronous, is_filled, is_in_sync,
     is_online, resources,
 };
-use crate::report::timeline::StorageKind;
+use crate::state::timeline::StorageKind;
 
 /// The first minor number for a copy that moves to a node where its own is taken. It is above those of new volumes.
 const SPARE_MINOR_BASE: u32 = 11_000;

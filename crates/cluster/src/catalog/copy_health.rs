@@ -5,7 +5,7 @@
 
 use super::{Volume, copy_set, holder, is_in_sync, is_online};
 use crate::state::ClusterState;
-use crate::storage::{StorageProblem, StorageReport};
+use crate::state::storage::{StorageProblem, StorageReport};
 
 /// Whether the disk on a node is known not to be UpToDate, or may be missing because the node has joined again.
 pub(super) fn has_disk_problem(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> bool {

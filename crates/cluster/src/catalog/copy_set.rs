@@ -18,23 +18,11 @@ pub fn is_multi_copy_option(key: &str) -> bool {
     QUORUM_OPTIONS.contains(&key) || key == "options.on-no-quorum"
 }
 
-/// The copy set of a multi-copy volume. `None` for a two-copy volume.
-#[must_use]
-pub fn copy_set<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a CopySet> {
-    state.grants.copies(volume).map(|copies| &copies.set)
-}
-
 /// Whether a host is being removed, or its replacement is ready.
 #[must_use]
 pub fn is_leaving(state: &ClusterState, volume: &str, node: &str) -> bool {
     let records = state.grants.copies(volume).zip(state.grants.record(volume));
     records.is_some_and(|(copies, record)| copies.is_leaving(record, node))
-}
-
-/// Whether a host of a multi-copy volume is outside the site that should serve.
-#[must_use]
-pub fn is_asynchronous(state: &ClusterState, volume: &str, node: &str) -> bool {
-    copy_set(state, volume).is_some_and(|set| set.site_of(node).is_some_and(|site| site != set.site))
 }
 
 /// Whether a copy of a multi-copy volume has finished its first resync.

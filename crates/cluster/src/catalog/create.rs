@@ -12,8 +12,8 @@ use super::{
 };
 use crate::address::parameters::VipParameters;
 use crate::configuration::Configuration;
+use crate::scheduler::volume_users;
 use crate::state::{ClusterState, MemberKind};
-use crate::volume_users;
 use shimai_model::copies::COPIES_MAX;
 use shimai_model::names;
 

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use super::transaction::{COPIES_LEVEL, SAFETY_LEVEL, Transaction, grant_version};
-use super::{Catalog, CatalogError, Disk, DiskId, GrantChange, Tombstone, Volume, placement};
+use super::{Catalog, CatalogError, Disk, DiskId, GrantChange, Tombstone, Volume};
+use crate::commands::{self, limits};
 use crate::configuration::Configuration;
-use crate::log_command::LogCommand;
-use crate::report::timeline::StorageKind;
+use crate::scheduler::{bans, effective};
+use crate::state::catalog::transaction::{COPIES_LEVEL, SAFETY_LEVEL, Transaction, grant_version};
+use crate::state::log_command::LogCommand;
+use crate::state::storage::StorageEvent;
+use crate::state::timeline::StorageKind;
+use crate::state::voting::VotingChange;
 use crate::state::{ClusterState, Entry, Revision};
 use crate::status::Timestamp;
-use crate::storage::StorageEvent;
-use crate::voting::VotingChange;
-use crate::{commands, effective, limits};
 use shimai_model::text::single_line;
 
 /// A working copy of the catalog, with the changes of grant records and cluster resources that belong to it. All of it is committed
@@ -158,7 +159,7 @@ impl<'a> Edit<'a> {
             return None;
         }
         let volumes = changes(&before.volumes, &after.volumes);
-        let moves = |name: &String| placement::differs(before.volumes.get(name), after.volumes.get(name));
+        let moves = |name: &String| bans::differs(before.volumes.get(name), after.volumes.get(name));
         let added = after.tombstones.iter().filter(|(id, _)| !before.tombstones.contains_key(*id));
         let transaction = Transaction {
             id,

@@ -6,7 +6,7 @@
 //! command ─▶ plan (`create`, `change`, `change_copies`) ─▶ Operation ─▶ due_steps on each node ─▶ record_step ─▶ advance: commit or undo
 //! ```
 //!
-//! Every decision is a pure function on an [`Edit`], which becomes one log entry (`transaction`).
+//! Every decision is a pure function on an [`Edit`], which becomes one log entry (`state::catalog`).
 //!
 //! Invariants: the catalog names a disk before it exists. A finished disk is written only by its replica. A disk is deleted only
 //! because of a tombstone. Every disk id is in exactly one place. Each operation has one commit point.
@@ -22,10 +22,9 @@ mod copy_health;
 mod copy_set;
 mod create;
 mod edit;
-mod error;
 mod interval;
 mod moves;
-pub(crate) mod placement;
+mod placement;
 mod pools;
 mod resources;
 mod resync_snapshots;
@@ -37,8 +36,6 @@ mod snapshots;
 mod steps;
 #[cfg(test)]
 mod tests;
-pub(crate) mod transaction;
-mod types;
 mod users;
 
 pub use advance::advance;
@@ -52,12 +49,10 @@ pub use command::{
 };
 pub use copy_health::has_lost_disk;
 pub use copy_set::{
-    QUORUM_OPTIONS, check_quorum_options, copy_set, is_asynchronous, is_filled, is_leaving, is_multi_copy_option,
-    serving_site, site_sizes,
+    QUORUM_OPTIONS, check_quorum_options, is_filled, is_leaving, is_multi_copy_option, serving_site, site_sizes,
 };
 pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, plan_create};
 pub use edit::Edit;
-pub use error::{CatalogError, check_name};
 pub use interval::{format_interval, parse_interval};
 pub use moves::move_objection;
 pub use placement::check_site_is_allowed;
@@ -79,33 +74,6 @@ pub use snapshots::{
     request_snapshot,
 };
 pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_of};
-pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, SAFETY_LEVEL, can_apply};
-pub use types::{
-    Catalog, DEFAULT_POOL, Disk, DiskId, Failure, JobKind, Mount, MountState, Operation, OperationKind, Pool, PoolKind,
-    PoolUsage, Progress, SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotPart, SnapshotState, Source, Stage, StoppedDisk,
-    Tombstone, VOLUMES_MAX, Volume, VolumeCopy,
-};
-pub use users::{
-    VolumeClient, VolumeMounts, active_services, begin_restore, check_no_failed_stop, contents_id, updated_clients,
-};
+pub use users::{VolumeMounts, active_services, begin_restore, check_no_failed_stop, contents_id, updated_clients};
 
-use crate::state::ClusterState;
-
-/// Whether a node is an active member of the cluster.
-#[must_use]
-pub fn is_online(state: &ClusterState, node: &str) -> bool {
-    state.status.nodes.get(node).is_some_and(|status| status.is_member)
-}
-
-/// The node that holds the grant of a volume, unless its daemon has restarted since it got the grant.
-#[must_use]
-pub fn holder<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a str> {
-    let holder = state.grants.record(volume)?.holder.as_ref()?;
-    (state.start_of(&holder.node) == Some(holder.incarnation)).then_some(holder.node.as_str())
-}
-
-/// Whether the copy of a volume on a node has every acknowledged write.
-#[must_use]
-pub fn is_in_sync(state: &ClusterState, volume: &str, node: &str) -> bool {
-    state.grants.record(volume).is_some_and(|record| record.counted.contains_key(node))
-}
+pub use crate::state::catalog::*;

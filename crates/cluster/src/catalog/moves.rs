@@ -1,10 +1,9 @@
 //! Refuses a `resource move` that only `volume move-site` can carry out.
 
 use super::{is_asynchronous, is_in_sync};
-use crate::commands::draft;
-use crate::configuration::Configuration;
-use crate::effective;
-use crate::score::Score;
+use crate::configuration::score::Score;
+use crate::configuration::{Configuration, tree};
+use crate::scheduler::effective;
 use crate::state::ClusterState;
 
 /// Why the configuration `after` a move cannot take effect: it would promote a host outside the serving site.
@@ -15,7 +14,7 @@ pub fn move_objection(state: &ClusterState, after: &Configuration) -> Option<Str
         after.locations.iter().filter(|it| it.is_temporary && it.score == Score::ALWAYS && !before.contains(it));
     let volumes = effective::granted_volumes(after);
     moves.find_map(|location| {
-        let is_moved = |service: &str| draft::root(&after.services, service).is_some_and(|root| root.id == location.service);
+        let is_moved = |service: &str| tree::root(&after.services, service).is_some_and(|root| root.id == location.service);
         let ((_, name), node) = (volumes.iter().find(|(service, _)| is_moved(service))?, &location.node);
         (is_asynchronous(state, name, node) && !is_in_sync(state, name, node)).then(|| {
             format!("cannot move {name} to {node}, which is outside the serving site; run `shimai volume move-site {name} {node}`")

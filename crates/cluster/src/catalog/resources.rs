@@ -5,10 +5,9 @@
 use std::collections::BTreeSet;
 
 use super::{Catalog, Mount, Volume};
-use crate::commands::draft;
-use crate::commands::option_value::quoted;
-use crate::configuration::{Configuration, Primitive, Service, ServiceKind};
-use crate::{effective, volume_users};
+use crate::configuration::option_value::quoted;
+use crate::configuration::{Configuration, Primitive, Service, ServiceKind, tree};
+use crate::scheduler::{effective, volume_users};
 
 /// The id of the cluster resource that mounts a volume.
 #[must_use]
@@ -57,7 +56,7 @@ pub(super) fn create_commands(name: &str, volume: &Volume, copies: usize) -> Str
 
 /// The command that sets the number of the volume's instances. `None` if they are not limited, or the limit is that already.
 pub(super) fn clone_max_command(configuration: &Configuration, name: &str, hosts: usize) -> Option<String> {
-    let clone = draft::root(&configuration.services, &volume_service(configuration, name)?)?;
+    let clone = tree::root(&configuration.services, &volume_service(configuration, name)?)?;
     (clone.meta.clone_max? != hosts).then(|| format!("resource meta {} clone-max={hosts}", clone.id))
 }
 
@@ -71,7 +70,7 @@ pub(super) fn mount_command(name: &str, mount: &Mount) -> String {
 /// The existing primitives that were created with the volume, and are deleted with it.
 pub(super) fn own_services(configuration: &Configuration, name: &str, volume: &Volume) -> Vec<String> {
     let has = |id: &str, parameter: &str, value: &str| {
-        let found = draft::find(&configuration.services, id).and_then(primitive);
+        let found = tree::find(&configuration.services, id).and_then(primitive);
         found.is_some_and(|it| it.parameters.get(parameter).is_some_and(|it| it == value))
     };
     let mount = Some(mount_service(name)).filter(|id| volume.mount.is_some() && has(id, "volume", name));
@@ -100,14 +99,14 @@ pub(super) fn service_with(
     let has = |service: &&Service| {
         primitive(service).and_then(|it| it.parameters.get(parameter)).is_some_and(|it| matches(it))
     };
-    draft::all(&configuration.services).into_iter().find(has).map(|service| service.id.clone())
+    tree::all(&configuration.services).into_iter().find(has).map(|service| service.id.clone())
 }
 
 /// Whether the scheduler may stop a volume. It may not in maintenance, or if the resource is unmanaged.
 pub(super) fn is_managed(configuration: &Configuration, name: &str, volume: &Volume) -> bool {
     let mut metas = vec![configuration.defaults.clone()];
     for id in own_services(configuration, name, volume) {
-        let services = [draft::find(&configuration.services, &id), draft::root(&configuration.services, &id)];
+        let services = [tree::find(&configuration.services, &id), tree::root(&configuration.services, &id)];
         metas.extend(services.into_iter().flatten().map(|service| service.meta.clone()));
     }
     let nodes = configuration.nodes.iter().filter(|node| volume.host(&node.name).is_some());

@@ -5,8 +5,8 @@
 //! void, and its run is due again.
 
 use super::{CatalogError, Edit, JobKind, Schedule, SnapshotState, Volume, copy_set, holder, is_online};
-use crate::report::timeline::StorageKind;
 use crate::state::ClusterState;
+use crate::state::timeline::StorageKind;
 use crate::status::Timestamp;
 use shimai_model::member::Incarnation;
 use shimai_model::text::single_line;

@@ -16,8 +16,8 @@ use super::change_copies::will_leave;
 use super::create::is_finished;
 use super::resync_snapshots::is_resync_snapshot;
 use super::{Disk, DiskId, Edit, Snapshot, SnapshotPart, Volume, copy_pool, copy_set, is_online};
-use crate::report::timeline::StorageKind;
 use crate::state::ClusterState;
+use crate::state::timeline::StorageKind;
 
 /// Whether each disk of a node exists. A disk in a pool that the node cannot reach has no entry.
 pub type PartPresence = BTreeMap<DiskId, bool>;

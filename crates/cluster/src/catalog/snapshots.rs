@@ -15,7 +15,7 @@ use super::{
     CatalogError, DiskId, Edit, Failure, MountState, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, check_name,
     copy_set, has_lost_disk, holder, is_in_sync, is_online,
 };
-use crate::report::timeline::StorageKind;
+use crate::state::timeline::StorageKind;
 use crate::state::{ClusterState, Incarnation};
 
 /// What the holder has observed while it captured a snapshot.

@@ -5,46 +5,17 @@
 //!
 //! Not here: processes and open connections, which only their nodes know.
 
-use std::fmt;
-
-use serde::{Deserialize, Serialize};
-
-use super::{CatalogError, Edit, MountState, Operation, SAFETY_LEVEL, Stage, Volume, mount_service, resources};
-use crate::agent::{AgentClass, AgentName, Native};
-use crate::commands::draft;
-use crate::configuration::ServiceKind;
+use super::{
+    CatalogError, Edit, MountState, Operation, SAFETY_LEVEL, Stage, Volume, VolumeClient, mount_service, resources,
+};
+use crate::agents::{AgentClass, AgentName, Native};
+use crate::configuration::{ServiceKind, tree};
+use crate::scheduler::{effective, volume_users};
 use crate::state::ClusterState;
 use crate::status::{NodeStatus, code};
-use crate::{effective, volume_users};
 
 /// The largest number of client records of one volume. One record is enough to refuse a command.
 const CLIENTS_MAX: usize = 32;
-
-/// An NBD client that has opened a volume, and has not closed it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct VolumeClient {
-    /// The client's address, or the node's name for a client on the unix socket.
-    pub host: String,
-    /// The name from the suffix `/client=NAME`.
-    pub name: Option<String>,
-}
-
-impl VolumeClient {
-    /// Whether both records describe one client. Clients without a name are distinguished only by their hosts.
-    #[must_use]
-    pub fn is_same(&self, other: &Self) -> bool {
-        self.name == other.name && (self.name.is_some() || self.host == other.host)
-    }
-}
-
-impl fmt::Display for VolumeClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.name.iter().try_for_each(|name| write!(f, "{name}@"))?;
-        f.write_str(&self.host)
-    }
-}
 
 /// Returns the client records after `changes`, each of which says whether the client has left. A `connected` client keeps or gets a
 /// record, if necessary in place of the oldest other one.
@@ -168,7 +139,7 @@ impl VolumeMounts {
     #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let Some(configuration) = state.configuration() else { return Self::default() };
-        let is_mount = |id: &str| match draft::find(&configuration.services, id).map(|service| &service.kind) {
+        let is_mount = |id: &str| match tree::find(&configuration.services, id).map(|service| &service.kind) {
             Some(ServiceKind::Primitive(primitive)) => {
                 primitive.agent.parse().is_ok_and(|it: AgentName| matches!(it.class, AgentClass::Native(Native::Mount)))
             }

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::templates::Templates;
-use super::values::duration;
 use super::{CibError, Element, rules, shorthands};
-use crate::score::Score;
+use crate::configuration::score::Score;
+use crate::configuration::values::duration;
 use crate::status::Timestamp;
 
 /// Each set of defaults is evaluated for each operation, so their number bounds the time for reading a file.

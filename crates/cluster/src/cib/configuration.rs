@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::templates::Templates;
-use super::values::{boolean, duration, multiple_active, on_fail, requirement, role};
 use super::{CibError, Element, constraints, rules};
+use crate::configuration::rule::Rule;
+use crate::configuration::score::Score;
+use crate::configuration::topology::{FencingLevel, LevelError};
+use crate::configuration::values::{boolean, duration, multiple_active, on_fail, requirement, role};
 use crate::configuration::{
     ClusterOptions, Configuration, Meta, MetaRule, NoQuorum, Node, Operation, OperationDefaults, ParameterRule,
     PlacementStrategy, Primitive, Requirement, Role, Service, ServiceKind,
 };
-use crate::fencing::topology::{FencingLevel, LevelError};
-use crate::rule::Rule;
-use crate::score::Score;
 
 /// The timeout of an operation that has none configured.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::values::{action, boolean, role};
 use super::{CibError, Element, rules};
+use crate::configuration::rule::{Relation, Rule, ValueKind};
+use crate::configuration::score::{Score, leading_integer};
+use crate::configuration::values::{action, boolean, role};
 use crate::configuration::{
     Colocation, ColocationSet, Configuration, Discovery, Location, LocationRule, Node, OrderConstraint, OrderKind,
     OrderSet, OrderedAction, OrderedSet, Role, ScoreSource, Service, ServiceKind, ServiceSet,
 };
-use crate::rule::{Relation, Rule, ValueKind};
-use crate::score::{Score, leading_integer};
 
 /// Adds one CIB constraint element to `into`. `known` has the ids that a constraint may refer to.
 pub(super) fn read(element: &Element, known: &BTreeSet<String>, into: &mut Configuration) -> Result<(), CibError> {

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::values::boolean;
 use super::warning::Warning;
 use super::{CibError, Element, prepare, read_expanded, templates};
-use crate::commands::OPERATIONS;
 use crate::configuration::Configuration;
+use crate::configuration::options::OPERATIONS;
+use crate::configuration::values::boolean;
 use crate::fencing::device::PROVIDES;
 
 /// The configuration is read again after each part that is left out, so this bounds the time for a file.

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use super::Element;
 use super::configuration::TIMING_PROPERTIES;
-use super::values::{boolean, duration, role};
 use super::warning::Warning;
-use crate::score::{Score, leading_integer};
+use crate::configuration::score::{Score, leading_integer};
+use crate::configuration::values::{boolean, duration, role};
 
 /// How Pacemaker reads a value.
 #[derive(Clone, Copy)]

@@ -25,7 +25,6 @@ mod shorthands;
 mod simulation;
 mod status;
 mod templates;
-pub(super) mod values;
 mod warning;
 pub(crate) mod write;
 mod xml;
@@ -34,9 +33,9 @@ pub(crate) mod xml_builder;
 pub use write::write;
 pub use xml::Element;
 
-use super::commands::draft::all;
 use super::configuration::{Configuration, Service, ServiceKind};
 use super::status::{Status, Timestamp};
+use crate::configuration::tree::all;
 use simulation::SimulationFeatures;
 use thiserror::Error;
 use warning::Warning;

@@ -1,51 +1,10 @@
 //! Parses the `<rule>` elements of a CIB.
 
 use super::{CibError, Element};
-use crate::date::Date;
-use crate::rule::{DateField, Range, Relation, Rule, ValueKind};
+use crate::configuration::date::Date;
+use crate::configuration::rule::{Range, Rule};
+use crate::configuration::rule_text::{FIELDS, KINDS, RELATIONS, default_value_kind};
 use crate::status::Timestamp;
-
-/// The names of date fields in a `<date_spec>`.
-pub(crate) const FIELDS: &[(&str, DateField)] = &[
-    ("seconds", DateField::Seconds),
-    ("minutes", DateField::Minutes),
-    ("hours", DateField::Hours),
-    ("monthdays", DateField::MonthDays),
-    ("weekdays", DateField::WeekDays),
-    ("yeardays", DateField::YearDays),
-    ("yearsdays", DateField::YearDays),
-    ("months", DateField::Months),
-    ("weeks", DateField::Weeks),
-    ("years", DateField::Years),
-    ("weekyears", DateField::WeekYears),
-];
-
-/// The names of comparison operators in a rule.
-pub(crate) const RELATIONS: &[(&str, Relation)] = &[
-    ("lt", Relation::Less),
-    ("lte", Relation::LessOrEqual),
-    ("eq", Relation::Equal),
-    ("ne", Relation::Different),
-    ("gte", Relation::GreaterOrEqual),
-    ("gt", Relation::Greater),
-];
-
-/// The names of value types in a rule.
-pub(crate) const KINDS: &[(&str, ValueKind)] = &[
-    ("string", ValueKind::Text),
-    ("integer", ValueKind::Integer),
-    ("number", ValueKind::Number),
-    ("version", ValueKind::Version),
-];
-
-/// The value type of a comparison that has no `type` attribute.
-pub(crate) fn default_value_kind(relation: Relation, value: &str) -> ValueKind {
-    match relation {
-        Relation::Equal | Relation::Different => ValueKind::Text,
-        _ if value.contains('.') => ValueKind::Number,
-        _ => ValueKind::Integer,
-    }
-}
 
 /// The length of each duration unit in seconds. Months and years are omitted because their length depends on the start
 /// date.

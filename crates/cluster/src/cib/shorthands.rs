@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{CibError, Element};
-use crate::fencing::pattern::Pattern;
+use crate::configuration::pattern::Pattern;
 
 /// The maximum total number of members in expanded sets, so that a small file cannot exhaust memory.
 const NAMES_MAX: usize = 200_000;

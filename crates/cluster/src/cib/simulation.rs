@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::history::is_active;
-use super::values::{boolean, duration};
 use super::warning::Warning;
 use super::{Cib, Element};
-use crate::commands::draft::{all, find};
+use crate::configuration::rule::{Relation, Rule, ValueKind};
+use crate::configuration::score::Score;
+use crate::configuration::tree::{all, find};
+use crate::configuration::values::{boolean, duration};
 use crate::configuration::{Colocation, Location, LocationRule, OrderConstraint, ScoreSource, ServiceKind};
-use crate::rule::{Relation, Rule, ValueKind};
-use crate::score::Score;
 use crate::status::{FailureCount, OperationRecord, Timestamp, code};
 
 /// Options, with their values, that only add or omit actions which leave every resource where it is.
@@ -236,7 +236,7 @@ fn apply_container(Cib { configuration, status, .. }: &mut Cib, service: &str, c
     };
     let restarts_container = |record: &&mut OperationRecord| {
         let has_own_policy = operations.iter().any(|it| it.name == record.operation && it.on_fail.is_some());
-        crate::history::is_failure(record) && !has_own_policy
+        crate::state::history::is_failure(record) && !has_own_policy
     };
     for node in status.nodes.values_mut() {
         let own = node.failures.iter().filter(|failure| failure.service == service);

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::configuration::attributes;
-use super::values::boolean;
 use super::warning::Warning;
 use super::{CibError, Element, history};
-use crate::commands::draft::all;
+use crate::configuration::score::{Score, leading_integer};
+use crate::configuration::tree::all;
+use crate::configuration::values::boolean;
 use crate::configuration::{Configuration, Node, ServiceKind};
 use crate::scheduler::{IS_DC, STATUS_POSITION};
-use crate::score::{Score, leading_integer};
 use crate::status::{FailureCount, JoinState, NodeStatus, OperationRecord, Status, Timestamp};
 
 /// The first `crm_feature_set` (Pacemaker 1.1.17) that counts failures per operation.
@@ -174,7 +174,7 @@ impl StatusParser<'_> {
             let service = self.base_name(per_operation.map_or(subject, |(service, ..)| service));
             // A count for the whole resource is attributed to its last failure, whose `on-fail` decides about expiry.
             let last_failure =
-                node.history.get(service).and_then(|it| it.iter().rfind(|it| crate::history::is_failure(it)));
+                node.history.get(service).and_then(|it| it.iter().rfind(|it| crate::state::history::is_failure(it)));
             let (operation, interval) = per_operation
                 .map(|(_, operation, interval)| (operation, interval))
                 .or(last_failure.map(|record| (record.operation.as_str(), record.interval)))

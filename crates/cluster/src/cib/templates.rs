@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use super::values::role;
 use super::{CibError, Element, configuration};
-use crate::commands::draft::find_mut;
+use crate::configuration::template::Template;
+use crate::configuration::tree::find_mut;
+use crate::configuration::values::role;
 use crate::configuration::{Configuration, Role, Service, ServiceKind};
-use crate::template::Template;
 
 /// All templates by name.
 pub(super) struct Templates<'a>(BTreeMap<&'a str, &'a Element>);

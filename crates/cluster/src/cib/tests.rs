@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::configuration::ServiceKind;
-use crate::score::Score;
+use crate::configuration::score::Score;
 
 fn error_message(configuration: &str) -> String {
     let text = format!("<cib>\n<configuration>\n{configuration}\n</configuration></cib>");
@@ -169,7 +169,7 @@ impl TestCib<'_> {
     #[track_caller]
     fn assert_plan(self, expected: &str) {
         let Cib { configuration, status, .. } = self.read().cib;
-        let plan = crate::schedule(&configuration, &status, Timestamp(1_000_000)).to_string();
+        let plan = crate::scheduler::schedule(&configuration, &status, Timestamp(1_000_000)).to_string();
         assert!(plan.contains(expected), "{expected:?} is missing in\n{plan}");
     }
 }
@@ -300,7 +300,7 @@ fn start_waits_for_a_node_that_is_still_joining() {
                 <node_state id='1' in_ccm='1700000000' crmd='1700000000' join='member' expected='member'/>\
                 <node_state id='2' in_ccm='true' crmd='online' join='down'/></status></cib>";
     let Cib { configuration, status, .. } = Cib::parse(text).unwrap();
-    let plan = crate::schedule(&configuration, &status, Timestamp(0)).to_string();
+    let plan = crate::scheduler::schedule(&configuration, &status, Timestamp(0)).to_string();
     assert!(plan.contains("a: online\n  b: pending") && plan.ends_with("1. probe power on a\n"), "{plan}");
 }
 

@@ -5,21 +5,22 @@
 
 use std::collections::BTreeMap;
 
-use super::rules::{KINDS, default_value_kind};
 use super::xml_builder::XmlBuilder;
-use crate::commands::draft::{all, find_mut};
-use crate::commands::option_value::{OptionValue, action, on_fail};
-use crate::commands::rule::{field_name, format_moment, format_range, relation_name};
-use crate::commands::{META, PROPERTIES, options};
+use crate::configuration::domain::compile;
+use crate::configuration::option_value::{OptionValue, action, on_fail};
+use crate::configuration::options::{self, META, PROPERTIES};
+use crate::configuration::rule::{Rule, ValueKind};
+use crate::configuration::rule_text::{
+    KINDS, default_value_kind, field_name, format_moment, format_range, relation_name,
+};
+use crate::configuration::template::Template;
+use crate::configuration::topology::{FencingLevel, LevelTarget};
+use crate::configuration::tree::{all, find_mut};
 use crate::configuration::{
     Alert, AlertKind, Colocation, ColocationSet, Configuration, Discovery, Location, LocationRule, Node, Operation,
     OrderConstraint, OrderKind, OrderSet, OrderedSet, Primitive, Role, ScoreSource, Service, ServiceKind, ServiceSet,
 };
-use crate::domain::compile;
-use crate::fencing::topology::{FencingLevel, LevelTarget};
-use crate::rule::{Rule, ValueKind};
 use crate::status::Timestamp;
-use crate::template::Template;
 
 /// The newest schema that Pacemaker 2.1.5 supports.
 const SCHEMA: &str = "pacemaker-3.9";

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use super::HandlerOutcome;
 use super::arguments::{Argument, ArgumentCursor};
-use super::draft::{self, Draft};
+use super::draft::Draft;
 use super::error::CommandError;
 use super::membership::MembershipCommand;
-use super::option_value::OptionValue;
-use crate::configuration::ServiceKind;
-use crate::date::Date;
-use crate::domain::ServiceOperation;
-use crate::report::timeline::Language;
+use super::service_control::ServiceOperation;
+use crate::configuration::date::Date;
+use crate::configuration::option_value::OptionValue;
+use crate::configuration::{ServiceKind, tree};
+use crate::state::timeline::Language;
 use crate::status::Timestamp;
 
 /// An admin operation for the manager to execute. The services and nodes that it names exist.
@@ -221,7 +221,7 @@ fn admin_outcome(operation: AdminOperation) -> Result<HandlerOutcome, CommandErr
 
 /// The ids of all primitives in the service that an argument names.
 fn primitives(draft: &Draft, argument: Argument<'_>) -> Result<Vec<String>, CommandError> {
-    let all = draft::all(std::slice::from_ref(draft.service(argument)?));
+    let all = tree::all(std::slice::from_ref(draft.service(argument)?));
     let primitives = all.into_iter().filter(|service| matches!(service.kind, ServiceKind::Primitive(_)));
     Ok(primitives.map(|service| service.id.clone()).collect())
 }

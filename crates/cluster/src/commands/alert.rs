@@ -6,8 +6,8 @@ use super::HandlerOutcome;
 use super::arguments::{Argument, ArgumentCursor, Pair};
 use super::draft::Draft;
 use super::error::CommandError;
-use super::option_value::ALERT_KINDS;
 use super::repeats::{add_once, exists};
+use crate::configuration::option_value::ALERT_KINDS;
 use crate::configuration::{Alert, Recipient};
 
 /// Handles the command `alert create path=PATH [id=ID] [options NAME=VALUE...] [meta NAME=VALUE...]`.

@@ -4,7 +4,7 @@
 //! is ignored.
 
 use super::error::{CommandError, Inapplicable, unknown};
-use super::option_value::OptionValue;
+use crate::configuration::option_value::OptionValue;
 
 /// An argument and its index in the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

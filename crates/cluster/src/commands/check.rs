@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
 
-use super::draft::{all, children, find, names, root};
-use super::option_value::duration;
 use super::{SECRET_MASK, fencing_level};
+use crate::configuration::option_value::duration;
+use crate::configuration::tree::{all, children, find, names, root};
 use crate::configuration::{
     Configuration, OrderKind, OrderSet, OrderedAction, OrderedSet, Primitive, Service, ServiceKind,
 };

@@ -1,18 +1,18 @@
 //! Commands for location, colocation and ordering constraints, including `move`, `ban` and `clear`.
 
 use super::arguments::{Argument, ArgumentCursor, Pair};
-use super::draft::{self, Draft, find, parent};
+use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
-use super::option_value::{OptionValue, ROLES, action};
 use super::repeats::add_once;
 use super::{HandlerOutcome, render, rule};
-use crate::cib::values;
+use crate::configuration::option_value::{OptionValue, ROLES, action};
+use crate::configuration::rule::{Relation, Rule, ValueKind};
+use crate::configuration::score::Score;
+use crate::configuration::tree::{self, find, parent};
 use crate::configuration::{
     Colocation, Discovery, Location, LocationRule, OrderConstraint, OrderKind, OrderSet, OrderedAction, OrderedSet,
-    Role, ScoreSource, Service, ServiceKind, ServiceSet,
+    Role, ScoreSource, Service, ServiceKind, ServiceSet, values,
 };
-use crate::rule::{Relation, Rule, ValueKind};
-use crate::score::Score;
 
 /// The actions of an ordering constraint, by name.
 pub(super) const ACTIONS: [(&str, OrderedAction); 4] = [
@@ -242,8 +242,8 @@ pub(super) fn order_kind(pair: Pair<'_>) -> Result<OrderKind, CommandError> {
 pub(super) fn remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let ids = cursor.rest("the name of a constraint")?;
     for id in &ids {
-        if !draft::constraints(&draft.configuration).any(|known| known == id.text) {
-            return Err(id.unknown("constraint", draft::constraints(&draft.configuration).cloned()));
+        if !tree::constraints(&draft.configuration).any(|known| known == id.text) {
+            return Err(id.unknown("constraint", tree::constraints(&draft.configuration).cloned()));
         }
         let configuration = &mut draft.configuration;
         configuration.locations.retain(|it| it.id != id.text);
@@ -278,7 +278,7 @@ pub(super) fn references(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> 
 /// group.
 fn movable_service(draft: &Draft, argument: Argument<'_>) -> Result<(String, bool), CommandError> {
     draft.service(argument)?;
-    let root = draft::root(&draft.configuration.services, argument.text).expect("every existing service has a root");
+    let root = tree::root(&draft.configuration.services, argument.text).expect("every existing service has a root");
     if let ServiceKind::Primitive(primitive) = &root.kind
         && primitive.is_device()
     {
@@ -325,7 +325,7 @@ fn move_constraints(draft: &Draft, service: &str, node: &str, is_for_promoted: b
         Location { is_for_promoted, is_temporary: true, ..Location::new(id, service, node, score) }
     };
     let services = &draft.configuration.services;
-    let all = find(services, service).map(|it| draft::all(std::slice::from_ref(it))).unwrap_or_default();
+    let all = find(services, service).map(|it| tree::all(std::slice::from_ref(it))).unwrap_or_default();
     let is_sticky = |it: &&Service| {
         draft.configuration.meta_of(it).or(&draft.configuration.defaults).stickiness == Some(Score::ALWAYS)
     };

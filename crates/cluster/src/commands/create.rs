@@ -5,21 +5,22 @@ use std::time::Duration;
 
 use super::HandlerOutcome;
 use super::arguments::{Argument, ArgumentCursor, Pair};
+use super::catalogue::Description;
 use super::constraint::{colocation_name, constrained_service, order_name};
-use super::draft::{Draft, root};
+use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
-use super::option_value::{OptionValue, quoted};
-use super::options::set_meta;
-use crate::agent::catalogue::Description;
-use crate::agent::metadata::AdvisedOperation;
-use crate::agent::{AgentName, Native};
-use crate::cib::values;
+use super::set_option::set_meta;
+use crate::agents::metadata::AdvisedOperation;
+use crate::agents::{AgentName, Native};
+use crate::configuration::option_value::{OptionValue, quoted};
+use crate::configuration::options::OPERATIONS;
+use crate::configuration::score::Score;
+use crate::configuration::tree::root;
 use crate::configuration::{
     Colocation, Configuration, Meta, Operation, OrderConstraint, OrderedAction, Primitive, Role, Service, ServiceKind,
-    TIMEOUT_DEFAULT,
+    TIMEOUT_DEFAULT, values,
 };
 use crate::fencing::device::PROVIDES;
-use crate::score::Score;
 
 /// The default monitor interval. Resources get a monitor by default, because an undetected failure is not recovered.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
@@ -35,10 +36,6 @@ const CLASSES: [&str; 8] = ["ocf", "systemd", "lsb", "service", "nagios", "stoni
 
 /// Keywords that begin a new section of the command.
 const SECTIONS: [&str; 6] = ["op", "meta", "clone", "promotable", "master", "--group"];
-
-/// Operations that can be configured.
-pub(crate) const OPERATIONS: [&str; 9] =
-    ["monitor", "start", "stop", "promote", "demote", "notify", "migrate_to", "migrate_from", "reload-agent"];
 
 /// The default operation timeout of this configuration.
 pub(super) fn default_timeout(configuration: &Configuration) -> Duration {

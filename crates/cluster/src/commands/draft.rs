@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::arguments::Argument;
+use super::catalogue::AgentCatalogue;
 use super::error::{CommandError, Inapplicable};
 use super::fencing_level;
-use super::option_value::is_name;
-use crate::agent::catalogue::AgentCatalogue;
-use crate::configuration::{Configuration, Meta, Primitive, Service, ServiceKind, ServiceSet};
-use crate::history::Report;
-use crate::template::Template;
+use crate::configuration::option_value::is_name;
+use crate::configuration::template::Template;
+use crate::configuration::tree::{all, children, find, find_mut, names, parent, unused_name};
+use crate::configuration::{Configuration, Meta, Service, ServiceKind, ServiceSet};
+use crate::state::history::Report;
 
 /// The working copy of a configuration that commands edit, with the hints and reports that they produce.
 #[derive(Clone, Debug)]
@@ -25,76 +26,6 @@ pub(super) struct Draft {
     pub(super) catalogue: AgentCatalogue,
     /// Whether fence devices may be grouped and cloned, as imported configurations do.
     pub(super) nests_devices: bool,
-}
-
-/// The direct children of a group or clone.
-pub(crate) fn children(service: &Service) -> &[Service] {
-    match &service.kind {
-        ServiceKind::Primitive(_) => &[],
-        ServiceKind::Group(members) => members,
-        ServiceKind::Clone(inner) => std::slice::from_ref(inner),
-    }
-}
-
-fn children_mut(service: &mut Service) -> &mut [Service] {
-    match &mut service.kind {
-        ServiceKind::Primitive(_) => &mut [],
-        ServiceKind::Group(members) => members,
-        ServiceKind::Clone(inner) => std::slice::from_mut(inner),
-    }
-}
-
-/// All services including nested ones, each parent before its children.
-pub(crate) fn all(services: &[Service]) -> Vec<&Service> {
-    fn collect<'a>(services: &'a [Service], into: &mut Vec<&'a Service>) {
-        for service in services {
-            into.push(service);
-            collect(children(service), into);
-        }
-    }
-    let mut found = Vec::with_capacity(services.len());
-    collect(services, &mut found);
-    found
-}
-
-/// Finds a service by id, at any nesting level.
-pub(crate) fn find<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
-    services.iter().find_map(|service| if service.id == id { Some(service) } else { find(children(service), id) })
-}
-
-/// The top-level service that is or contains `id`.
-pub(crate) fn root<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
-    services.iter().find(|service| service.id == id || find(children(service), id).is_some())
-}
-
-/// The group or clone that directly contains `id`.
-pub(crate) fn parent<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
-    let contains = |service: &Service| children(service).iter().any(|part| part.id == id);
-    services.iter().find_map(|service| if contains(service) { Some(service) } else { parent(children(service), id) })
-}
-
-/// Finds a service by id, at any nesting level, for modification.
-pub(crate) fn find_mut<'a>(services: &'a mut [Service], id: &str) -> Option<&'a mut Service> {
-    for service in services {
-        if service.id == id {
-            return Some(service);
-        }
-        if let Some(found) = find_mut(children_mut(service), id) {
-            return Some(found);
-        }
-    }
-    None
-}
-
-/// Calls `change` on every primitive, including nested ones.
-pub(crate) fn for_each_primitive(services: &mut [Service], change: &mut impl FnMut(&mut Primitive)) {
-    for service in services {
-        match &mut service.kind {
-            ServiceKind::Primitive(primitive) => change(primitive),
-            ServiceKind::Group(members) => for_each_primitive(members, change),
-            ServiceKind::Clone(inner) => for_each_primitive(std::slice::from_mut(inner), change),
-        }
-    }
 }
 
 /// Removes a service from the tree and returns it. Removing a clone's inner service also removes the clone.
@@ -319,34 +250,4 @@ impl Draft {
 fn remove_from_set(set: &mut ServiceSet, id: &str) -> bool {
     set.services.retain(|service| service != id);
     !set.services.is_empty()
-}
-
-/// The ids of the constraints in `configuration`.
-pub(super) fn constraints(configuration: &Configuration) -> impl Iterator<Item = &String> {
-    let locations = configuration.locations.iter().map(|it| &it.id);
-    let rules = configuration.location_rules.iter().map(|it| &it.id);
-    let colocations = configuration.colocations.iter().map(|it| &it.id);
-    let colocation_sets = configuration.colocation_sets.iter().map(|it| &it.id);
-    let orders = configuration.orders.iter().map(|it| &it.id);
-    let order_sets = configuration.order_sets.iter().map(|it| &it.id);
-    locations.chain(rules).chain(colocations).chain(colocation_sets).chain(orders).chain(order_sets)
-}
-
-/// Names of all that has one, nodes apart. They stand side by side in a CIB, so they have to differ.
-pub(super) fn names(configuration: &Configuration) -> Vec<&str> {
-    let services = all(&configuration.services).into_iter().map(|it| it.id.as_str());
-    let templates = configuration.templates.iter().map(|it| it.id.as_str());
-    let constraints = constraints(configuration).map(String::as_str);
-    let domains = configuration.domains.iter().map(|it| it.id.as_str());
-    let alerts = configuration.alerts.iter().map(|it| it.id.as_str());
-    let recipients = configuration.alerts.iter().flat_map(|it| &it.recipients).map(|it| it.id.as_str());
-    services.chain(templates).chain(constraints).chain(domains).chain(alerts).chain(recipients).collect()
-}
-
-/// An unused name: `preferred`, with a numeric suffix if necessary.
-pub(crate) fn unused_name(configuration: &Configuration, preferred: &str) -> String {
-    let names: BTreeSet<&str> = names(configuration).into_iter().filter(|name| name.starts_with(preferred)).collect();
-    let numbered = (1..).map(|number| format!("{preferred}-{number}"));
-    let mut all = std::iter::once(preferred.to_owned()).chain(numbered);
-    all.find(|name| !names.contains(name.as_str())).expect("an unbounded range contains an unused name")
 }

@@ -2,11 +2,12 @@
 //! is tried.
 
 use super::arguments::{Argument, ArgumentCursor};
-use super::draft::{Draft, find};
+use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
 use super::{HandlerOutcome, render};
 use crate::configuration::ServiceKind;
-use crate::fencing::topology::{FencingLevel, LevelError, LevelTarget};
+use crate::configuration::topology::{FencingLevel, LevelError, LevelTarget};
+use crate::configuration::tree::find;
 
 /// The valid forms of a target, for error messages.
 const TARGETS: &str = "a node, regexp%PATTERN or attrib%NAME=VALUE";

@@ -5,12 +5,12 @@
 
 use std::fmt;
 
-use super::draft::{all, children, find, root};
+use crate::configuration::score::Score;
+use crate::configuration::tree::{all, children, find, root};
 use crate::configuration::{Configuration, NoQuorum, OrderedAction, Primitive, Role, Service, ServiceKind};
-use crate::effective;
 use crate::fencing::coverage::has_device_for;
 use crate::fencing::parameters::mask_secret;
-use crate::score::Score;
+use crate::scheduler::effective;
 
 /// A risky setting found in a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]

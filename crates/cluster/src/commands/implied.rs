@@ -3,9 +3,8 @@
 //! They are comments, so the output can still be loaded as commands without making them explicit.
 
 use super::render;
-use crate::configuration::Configuration;
-use crate::domain;
-use crate::volume_users::{self, ImpliedConstraints};
+use crate::configuration::{Configuration, domain};
+use crate::scheduler::volume_users::{self, ImpliedConstraints};
 
 /// One line for each implied constraint; with `only`, for those that concern this resource.
 pub(super) fn lines(configuration: &Configuration, only: Option<&str>) -> Vec<String> {

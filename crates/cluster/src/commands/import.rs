@@ -7,13 +7,14 @@
 
 use thiserror::Error;
 
-use super::draft::{Draft, all, find};
-use super::options::{self, PROPERTIES};
+use super::draft::Draft;
 use super::{
     CommandError, ConfigurationChange, ConfigurationError, LineError, finish, hazards, render, run_lines, table, text,
 };
 use crate::cib::import::CibSource;
 use crate::cib::{CibError, Element};
+use crate::configuration::options::{self, PROPERTIES};
+use crate::configuration::tree::{all, find};
 use crate::configuration::{ClusterOptions, Configuration, Node};
 
 /// The prefix of the argument that carries a file's text to the daemon.
@@ -237,7 +238,7 @@ mod tests {
         let saved = load(&saved, "service recovery g disable").unwrap().configuration;
         let again = import(&cluster(), &cib::write(&saved), true).unwrap().configuration;
         assert_eq!(again.heirs("t"), ["y"]);
-        assert_eq!(again.written_out(), crate::domain::compile(&saved));
+        assert_eq!(again.written_out(), crate::configuration::domain::compile(&saved));
     }
 
     #[test]

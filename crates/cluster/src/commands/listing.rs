@@ -3,12 +3,12 @@
 use super::HandlerOutcome;
 use super::admin_operation::AdminOperation;
 use super::arguments::ArgumentCursor;
-use super::draft::{self, Draft};
+use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
-use crate::configuration::{Configuration, Role, Service, ServiceKind};
-use crate::plan::Plan;
+use crate::configuration::{Configuration, Role, Service, ServiceKind, tree};
+use crate::scheduler::volume_definitions;
 use crate::state::{ClusterState, MemberKind};
-use crate::volume_definitions;
+use crate::status::plan::Plan;
 
 /// The only word of the [`AdminOperation::Status`] that asks for [`node_list`]. No resource can have this name.
 pub const NODE_LIST: &str = "node-list:";
@@ -21,7 +21,7 @@ pub(super) fn nodes(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<Handler
 /// Handles the command `stonith status [ID]...`.
 pub(super) fn devices(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let is_device = |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(it) if it.is_device());
-    let has_device = |it: &&Service| draft::all(std::slice::from_ref(*it)).iter().any(is_device);
+    let has_device = |it: &&Service| tree::all(std::slice::from_ref(*it)).iter().any(is_device);
     let mut arguments = Vec::new();
     while cursor.peek().is_some() {
         let argument = cursor.next("a fence device")?;
@@ -90,10 +90,11 @@ pub fn node_list(
 mod tests {
     use super::*;
     use crate::commands::{ParsedCommand, read};
-    use crate::effective::{self, tests::state};
-    use crate::plan::{Assignment, Placement};
-    use crate::schedule;
+    use crate::scheduler::effective;
+    use crate::scheduler::effective::tests::state;
+    use crate::scheduler::schedule;
     use crate::status::Timestamp;
+    use crate::status::plan::{Assignment, Placement};
 
     #[test]
     fn node_list_has_a_row_for_each_member() {

@@ -7,7 +7,7 @@ use super::draft::Draft;
 use super::error::CommandError;
 use super::table::find_command;
 use crate::state::VOTES_MAX;
-use crate::voting::VotingChange;
+use crate::state::voting::VotingChange;
 
 /// A request that concerns cluster membership.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,46 +12,47 @@
 mod admin_operation;
 mod alert;
 mod arguments;
+pub mod catalogue;
 mod check;
 mod constraint;
 mod create;
 mod diff;
-mod dollar_quote;
-pub(crate) mod draft;
+mod draft;
 mod error;
 pub(crate) mod fencing_level;
 pub mod foreign;
 mod hazard;
 mod implied;
 mod import;
+pub mod limits;
 mod listing;
 mod membership;
 mod node;
-pub(crate) mod option_value;
-pub(crate) mod options;
+pub mod policy;
 mod property;
 pub(crate) mod render;
 mod repeats;
 mod resource;
 mod resource_set;
-pub(crate) mod rule;
+mod rule;
 mod safety;
 mod service;
+pub(crate) mod service_control;
+mod set_option;
 mod table;
 mod template;
 mod text;
 mod wait;
 
+pub use crate::configuration::options::{META, OptionRow, PROPERTIES};
 pub use admin_operation::{AdminOperation, Since, TimelineOptions};
 pub use check::{ConfigurationError, check};
-pub(crate) use create::OPERATIONS;
 pub use diff::difference;
 pub use error::{CommandError, Inapplicable};
 pub use hazard::{Hazard, hazards};
 pub use import::{ImportError, TEXT_PREFIX, import};
 pub use listing::{NODE_LIST, node_list};
 pub use membership::{MembershipCommand, voting_change};
-pub use options::{META, OptionRow, PROPERTIES};
 pub use render::{mask_secret_arguments, render, without_secrets};
 pub use safety::review;
 pub use table::{COMMANDS, CommandSpec, explain, help, is_unforced_move, manual};
@@ -60,11 +61,11 @@ pub use wait::{WaitCondition, is_wait_option};
 
 use std::collections::BTreeSet;
 
-use super::agent::catalogue::AgentCatalogue;
 use super::configuration::Configuration;
-use super::history::Report;
-use super::limits::{CONSTRAINTS_MAX, constraint_count};
+use crate::state::history::Report;
+use catalogue::AgentCatalogue;
 use draft::Draft;
+use limits::{CONSTRAINTS_MAX, constraint_count};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]

@@ -8,7 +8,7 @@ use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
 use super::resource::set_utilization;
 use crate::configuration::Node;
-use crate::fencing::topology::LevelTarget;
+use crate::configuration::topology::LevelTarget;
 
 /// `node add NAME [id=ID]`: declares a node, so that a whole configuration can be saved as commands. Members are added
 /// by `join`.

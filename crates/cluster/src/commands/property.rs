@@ -3,9 +3,10 @@
 use super::arguments::ArgumentCursor;
 use super::draft::Draft;
 use super::error::CommandError;
-use super::options::{PROPERTIES, find, set_property};
+use super::set_option::set_property;
 use super::{HandlerOutcome, hazard, render, table};
 use crate::cib;
+use crate::configuration::options::{PROPERTIES, find};
 
 /// Handles the command `property set NAME=VALUE...`.
 pub(super) fn set(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
@@ -94,7 +95,7 @@ pub(super) fn resources(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> R
         return Ok(HandlerOutcome::Text(render::with_inheritance(&shown, &shown.services).join("\n")));
     };
     let service = draft.service(cursor.next("a resource")?)?.id.clone();
-    let root = super::draft::root(&shown.services, &service);
+    let root = crate::configuration::tree::root(&shown.services, &service);
     Ok(HandlerOutcome::Text(render::with_inheritance(&shown, root.map_or(&[], std::slice::from_ref)).join("\n")))
 }
 

@@ -5,21 +5,22 @@ use std::time::Duration;
 
 use super::constraint::{colocation_name, location_name, order_name};
 use super::create::{default_timeout, has_monitor};
-use super::draft::{all, for_each_primitive, parent};
 use super::fencing_level::target_argument;
-use super::option_value::{ALERT_KINDS, OptionValue, action, on_fail, quoted};
-use super::options::{META, PROPERTIES, assignments};
 use super::resource::operation_default_assignments;
 use super::service::recovery_name;
-use super::{SECRET_MASK, resource_set, rule};
+use super::{SECRET_MASK, resource_set};
+use crate::configuration::domain::{Branch, Domain, FailurePolicy, PRIORITY_DEFAULT, Policy, RecoveryPolicy};
+use crate::configuration::option_value::{ALERT_KINDS, OptionValue, action, on_fail, quoted};
+use crate::configuration::options::{META, PROPERTIES, assignments};
+use crate::configuration::rule::Rule;
+use crate::configuration::template::Template;
+use crate::configuration::topology::FencingLevel;
+use crate::configuration::tree::{all, for_each_primitive, parent};
 use crate::configuration::{
     Alert, Colocation, Configuration, Discovery, Location, LocationRule, Meta, MetaRule, Node, Operation,
     OrderConstraint, OrderedAction, ParameterRule, Primitive, Role, ScoreSource, Service, ServiceKind, ServiceSet,
+    rule_text,
 };
-use crate::domain::{Branch, Domain, FailurePolicy, PRIORITY_DEFAULT, Policy, RecoveryPolicy};
-use crate::fencing::topology::FencingLevel;
-use crate::rule::Rule;
-use crate::template::Template;
 
 /// A builder for one command line.
 struct CommandBuilder(Vec<String>);
@@ -160,7 +161,7 @@ fn meta_rule(it: &MetaRule) -> String {
         Some(service) => CommandBuilder::new("resource meta").argument(service),
         None => CommandBuilder::new("resource defaults"),
     };
-    line.arguments(assignments(META, &it.meta)).argument("when").arguments(rule::to_arguments(&it.rule)).end()
+    line.arguments(assignments(META, &it.meta)).argument("when").arguments(rule_text::to_arguments(&it.rule)).end()
 }
 
 fn parameter_rule(it: &ParameterRule) -> String {
@@ -169,7 +170,7 @@ fn parameter_rule(it: &ParameterRule) -> String {
         .argument(&it.service)
         .arguments(pairs)
         .argument("when")
-        .arguments(rule::to_arguments(&it.rule))
+        .arguments(rule_text::to_arguments(&it.rule))
         .end()
 }
 
@@ -377,7 +378,7 @@ fn location_rule(it: &LocationRule, services: &[Service]) -> String {
         .argument(format!("id={}", it.id))
         .argument(rule_score);
     let line = line.argument_if(it.is_for_promoted, "role=Promoted").arguments(discovery);
-    line.arguments(rule::to_arguments(&it.rule)).argument_if(is_literal, "--force").end()
+    line.arguments(rule_text::to_arguments(&it.rule)).argument_if(is_literal, "--force").end()
 }
 
 fn with_role(line: CommandBuilder, role: Option<Role>) -> CommandBuilder {
@@ -451,7 +452,11 @@ fn policy(id: &str, policy: &Policy, services: &[Service]) -> Vec<String> {
         lines.push(CommandBuilder::new("service update").argument(id).arguments(pairs).end());
     }
     if !policy.branches.is_empty() {
-        let members = services.iter().find(|service| service.id == id).map(super::draft::children).unwrap_or_default();
+        let members = services
+            .iter()
+            .find(|service| service.id == id)
+            .map(crate::configuration::tree::children)
+            .unwrap_or_default();
         let branch = |member: &Service| Some(path(&member.id, policy.branches.get(&member.id)?));
         lines.push(CommandBuilder::new("service tree").argument(id).arguments(members.iter().filter_map(branch)).end());
     }

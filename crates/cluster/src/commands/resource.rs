@@ -7,16 +7,17 @@ use super::arguments::{Argument, ArgumentCursor, Pair};
 use super::create::{
     GroupPosition, ResourceBody, Timeouts, clone_options, default_timeout, name_and_force, operations,
 };
-use super::draft::{self, Draft, children, find, for_each_primitive, parent, root};
+use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
-use super::option_value::OptionValue;
-use super::options::set_meta;
+use super::set_option::set_meta;
 use super::{HandlerOutcome, rule};
+use crate::configuration::option_value::OptionValue;
+use crate::configuration::template::replaces;
+use crate::configuration::tree::{self, children, find, for_each_primitive, parent, root};
 use crate::configuration::{
     Configuration, Meta, MetaRule, Operation, OperationDefaults, ParameterRule, PlacementStrategy, Primitive, Role,
     Service, ServiceKind,
 };
-use crate::template::replaces;
 
 /// The primitive or template that an argument names.
 fn primitive<'a>(draft: &'a mut Draft, id: Argument<'_>) -> Result<(&'a mut Meta, &'a mut Primitive), CommandError> {
@@ -85,7 +86,7 @@ fn effective_parameters(configuration: &Configuration, id: &str) -> Vec<(String,
         }
         _ => None,
     };
-    draft::all(&configuration.services).into_iter().filter_map(of).collect()
+    tree::all(&configuration.services).into_iter().filter_map(of).collect()
 }
 
 /// The id of a resource's template, and the operations that the resource inherits from it.
@@ -113,7 +114,7 @@ pub(super) fn delete(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
     let mut names = Vec::new();
     for id in cursor.rest("a resource")? {
         let removed: Vec<String> =
-            draft::all(std::slice::from_ref(draft.service(id)?)).iter().map(|it| it.id.clone()).collect();
+            tree::all(std::slice::from_ref(draft.service(id)?)).iter().map(|it| it.id.clone()).collect();
         draft.detach(id.text);
         removed.iter().for_each(|id| draft.remove_references(id));
         names.push(id.text);
@@ -263,7 +264,7 @@ pub(super) fn enable(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
         if inherited_meta(draft, *id)?.target_role == Some(Role::Stopped) {
             draft.service_mut(*id)?.meta.target_role = Some(Role::Started);
         }
-        let inner = draft::all(children(draft.service(*id)?));
+        let inner = tree::all(children(draft.service(*id)?));
         let stopped = inner.iter().filter(|part| draft.configuration.meta_of(part).target_role == Some(Role::Stopped));
         let stopped: Vec<String> = stopped.map(|part| part.id.clone()).collect();
         if !stopped.is_empty() {
@@ -370,8 +371,11 @@ pub(super) fn defaults(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Re
     cursor.take_if("update");
     let pairs = cursor.pairs();
     if pairs.is_empty() {
-        let assignments: Vec<String> =
-            super::options::assignments(super::options::META, &draft.configuration.defaults).collect();
+        let assignments: Vec<String> = crate::configuration::options::assignments(
+            crate::configuration::options::META,
+            &draft.configuration.defaults,
+        )
+        .collect();
         return Ok(HandlerOutcome::Text(assignments.join("\n")));
     }
     if cursor.take_if("when") {

@@ -5,10 +5,10 @@ use super::arguments::{Argument, ArgumentCursor, Pair};
 use super::constraint::{ACTIONS, constrained_service, order_kind, role};
 use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
-use super::option_value::action;
 use super::repeats::add_once;
+use crate::configuration::option_value::action;
+use crate::configuration::score::Score;
 use crate::configuration::{ColocationSet, OrderKind, OrderSet, OrderedAction, OrderedSet, Role, ServiceSet};
-use crate::score::Score;
 
 /// A parsed set, with the options that depend on the kind of constraint.
 struct ParsedSet<'a> {

@@ -1,4 +1,4 @@
-//! Parses and formats rule conditions: `pingd lt 1 or not_defined pingd`, `date-spec hours=9-16 weekdays=1-5`.
+//! Parses rule conditions: `pingd lt 1 or not_defined pingd`, `date-spec hours=9-16 weekdays=1-5`.
 //!
 //! ```text
 //! condition   part { and part } | part { or part }         `and` binds tighter; a single part is an `and` list
@@ -16,11 +16,12 @@ use super::draft::Draft;
 use super::error::CommandError;
 use super::repeats::add_once;
 use crate::cib::Element;
-use crate::cib::rules::{FIELDS, KINDS, RELATIONS, add_duration, default_value_kind};
+use crate::cib::rules::add_duration;
+use crate::configuration::date::Date;
+use crate::configuration::rule::{Range, Rule};
+use crate::configuration::rule_text::{FIELDS, KINDS, RELATIONS, default_value_kind};
+use crate::configuration::score::Score;
 use crate::configuration::{Discovery, LocationRule, Role, ScoreSource};
-use crate::date::Date;
-use crate::rule::{DateField, Range, Relation, Rule};
-use crate::score::Score;
 use crate::status::Timestamp;
 
 /// The maximum nesting depth of conditions, so that no input can overflow the stack.
@@ -240,91 +241,4 @@ fn range(text: &str) -> Option<Range> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let last = if last.is_empty() { None } else { Some(last.parse().ok()?) };
     Some(Range { first: first.parse().ok()?, last })
-}
-
-/// Formats a condition as command arguments.
-pub(crate) fn to_arguments(rule: &Rule) -> Vec<String> {
-    let (list, link, leads) = match rule {
-        Rule::All(list) => (list, "and", list.is_empty()),
-        Rule::Any(list) => (list, "or", list.len() < 2),
-        single => return part(single),
-    };
-    let mut arguments: Vec<String> = leads.then(|| link.to_owned()).into_iter().collect();
-    for (place, rule) in list.iter().enumerate() {
-        arguments.extend((place > 0).then(|| link.to_owned()));
-        arguments.extend(part(rule));
-    }
-    arguments
-}
-
-fn part(rule: &Rule) -> Vec<String> {
-    let named = |name: &str, arguments: &[&str]| {
-        std::iter::once(name).chain(arguments.iter().copied()).map(str::to_owned).collect()
-    };
-    match rule {
-        Rule::All(_) | Rule::Any(_) => {
-            let mut inner = to_arguments(rule);
-            inner.insert(0, "(".into());
-            inner.push(")".into());
-            inner
-        }
-        Rule::Defined { attribute, is_defined } => {
-            named(if *is_defined { "defined" } else { "not_defined" }, &[attribute])
-        }
-        Rule::Attribute { attribute, relation, value, kind } => {
-            let relation_name = relation_name(*relation);
-            let kind_name = KINDS.iter().find(|(_, known)| known == kind).map_or("string", |(name, _)| *name);
-            let is_default =
-                *kind == default_value_kind(*relation, value) && KINDS.iter().all(|(name, _)| name != value);
-            match is_default {
-                true => named(attribute, &[relation_name, value]),
-                false => named(attribute, &[relation_name, kind_name, value]),
-            }
-        }
-        Rule::Between(start, end) => {
-            let shown = |moment: &Option<Timestamp>| moment.map(format_moment);
-            let (start, end) = (shown(start), shown(end));
-            let mut arguments = vec!["date".to_owned(), "in_range".to_owned()];
-            arguments.extend(start);
-            arguments.push("to".into());
-            arguments.extend(end);
-            arguments
-        }
-        Rule::Calendar(fields) => {
-            let fields: Vec<String> = fields
-                .iter()
-                .map(|(field, range)| format!("{}={}", field_name(*field), format_range(*range)))
-                .collect();
-            std::iter::once("date-spec".to_owned()).chain(fields).collect()
-        }
-    }
-}
-
-/// The name of a comparison operator in a rule.
-pub(crate) fn relation_name(relation: Relation) -> &'static str {
-    RELATIONS
-        .iter()
-        .find(|(_, known)| *known == relation)
-        .map(|(name, _)| *name)
-        .expect("the table lists every relation")
-}
-
-/// The name of a date field in a rule.
-pub(crate) fn field_name(field: DateField) -> &'static str {
-    FIELDS.iter().find(|(_, known)| *known == field).map(|(name, _)| *name).expect("the table lists every relation")
-}
-
-/// Formats a range as `9`, `9-16` or `9-`.
-pub(crate) fn format_range(Range { first, last }: Range) -> String {
-    match last {
-        Some(last) if last == first => first.to_string(),
-        Some(last) => format!("{first}-{last}"),
-        None => format!("{first}-"),
-    }
-}
-
-/// Formats a time as an ISO 8601 date that the parser accepts.
-pub(crate) fn format_moment(moment: Timestamp) -> String {
-    let Date { year, month, day, hour, minute, second } = Date::from(moment);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
 }

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 
 use super::ConfigurationChange;
-use super::option_value::OptionValue;
-use crate::configuration::{Configuration, Node};
-use crate::volume_users::{self, ImpliedConstraints};
-use crate::{domain, effective};
+use crate::configuration::option_value::OptionValue;
+use crate::configuration::{Configuration, Node, domain};
+use crate::scheduler::effective;
+use crate::scheduler::volume_users::{self, ImpliedConstraints};
 
 /// Refuses a change that would take a volume from its users or get a node fenced, and adds hints about the constraints
 /// that the change implies.
@@ -85,7 +85,7 @@ fn refuse_second_provider(before: &Configuration, after: &Configuration) -> Resu
 mod tests {
     use super::*;
     use crate::commands::{load, replace};
-    use crate::effective::tests::state;
+    use crate::scheduler::effective::tests::state;
 
     const MOUNT_COMMAND: &str = "resource create files mount volume=data directory=/srv";
 

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::arguments::{Argument, ArgumentCursor, Pair};
-use super::draft::{Draft, children, root};
+use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
-use super::option_value::OptionValue;
+use super::service_control::ServiceOperation;
 use super::{AdminOperation, HandlerOutcome, render};
-use crate::configuration::{Service, ServiceKind};
-use crate::domain::{
+use crate::configuration::domain::{
     Branch, Domain, FailurePolicy, PRIORITY_DEFAULT, PRIORITY_MAX, Policy, RecoveryPolicy, RestartLimit,
-    ServiceOperation,
 };
+use crate::configuration::option_value::OptionValue;
+use crate::configuration::tree::{children, root};
+use crate::configuration::{Service, ServiceKind};
 
 /// The recovery policies by name. `restart` may get a limit afterwards.
 const RECOVERIES: [(&str, RecoveryPolicy); 4] = [

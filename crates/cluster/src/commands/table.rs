@@ -5,12 +5,12 @@ use std::fmt::Write;
 use super::arguments::ArgumentCursor;
 use super::draft::Draft;
 use super::error::{CommandError, unknown};
-use super::options::{META, OptionRow, PROPERTIES};
+use super::service_control::ServiceOperation;
 use super::{
     HandlerOutcome, admin_operation, alert, constraint, create, fencing_level, membership, node, property, resource,
     resource_set, rule, service, template,
 };
-use crate::domain::ServiceOperation;
+use crate::configuration::options::{META, OptionRow, PROPERTIES};
 
 /// The definition of one command.
 pub struct CommandSpec {

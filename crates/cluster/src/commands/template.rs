@@ -7,7 +7,7 @@ use super::create::{self, ResourceBody, name_and_force};
 use super::draft::Draft;
 use super::error::{CommandError, Inapplicable};
 use super::{HandlerOutcome, render, resource};
-use crate::template::Template;
+use crate::configuration::template::Template;
 
 /// Arguments of `resource create` that place, group or clone a resource, and so are refused for templates.
 const PLACEMENT_KEYWORDS: [&str; 5] = ["clone", "promotable", "master", "--group", "--with"];

@@ -79,7 +79,8 @@ fn split_arguments(line: &str) -> Result<Vec<String>, LineErrorKind> {
             c if c.is_whitespace() => arguments.extend(argument.take()),
             '\\' => argument.get_or_insert_default().extend(characters.next()),
             '$' if characters.next_if_eq(&'\'').is_some() => {
-                let text = super::dollar_quote::read(&mut characters).ok_or(LineErrorKind::Quote('\''))?;
+                let text =
+                    crate::configuration::dollar_quote::read(&mut characters).ok_or(LineErrorKind::Quote('\''))?;
                 argument.get_or_insert_default().push_str(&text);
             }
             quote @ ('\'' | '"') => {
@@ -104,7 +105,7 @@ fn split_arguments(line: &str) -> Result<Vec<String>, LineErrorKind> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::option_value::quoted;
+    use crate::configuration::option_value::quoted;
 
     #[test]
     fn lines_are_read_as_a_shell_reads_them() {

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use super::arguments::{Argument, ArgumentCursor};
 use super::error::CommandError;
-use super::option_value::OptionValue;
 use super::table::{CommandSpec, find_command};
+use crate::configuration::option_value::OptionValue;
 use crate::configuration::{Configuration, Role};
-use crate::effective;
-use crate::plan::{Placement, Plan, Reason, Task};
+use crate::scheduler::effective;
 use crate::status::Status;
+use crate::status::plan::{Placement, Plan, Reason, Task};
 
 /// The commands that take the option.
 const WAITABLE_COMMANDS: [&str; 14] = [
@@ -182,7 +182,8 @@ impl WaitCondition {
 }
 
 fn is_promotable(configuration: &Configuration, id: &str) -> bool {
-    super::draft::root(&configuration.services, id).is_some_and(|root| root.meta.is_promotable == Some(true))
+    crate::configuration::tree::root(&configuration.services, id)
+        .is_some_and(|root| root.meta.is_promotable == Some(true))
 }
 
 /// The fates of a resource's primitives; of a deleted primitive, its own.
@@ -226,8 +227,8 @@ fn cause(status: &Status, results: &[&Placement]) -> Option<String> {
 mod tests {
     use super::*;
     use crate::commands::read;
-    use crate::effective::tests::state;
-    use crate::plan::{Action, Assignment};
+    use crate::scheduler::effective::tests::state;
+    use crate::status::plan::{Action, Assignment};
 
     /// `web` runs on a, `mail` nowhere, and `db` is promoted on a and unpromoted on b.
     fn cluster() -> (Configuration, Plan) {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::volumes::{Order, ReplicaEvent};
-use crate::agent::{self, AgentCall};
+use crate::agents::{self, AgentCall};
+use crate::commands::policy::PolicyInput;
 use crate::execution::in_flight::InFlight;
 use crate::execution::{self, NodeRequest};
 use crate::grants::{self, Renewal};
-use crate::history::Report;
-use crate::policy::PolicyInput;
+use crate::state::history::Report;
 use crate::state::{Charter, Entry, Incarnation, LeaderId};
 use shimai_model::ids::Ticket;
 use shimai_model::time::Instant;
@@ -64,7 +64,7 @@ pub enum Event<'a> {
         /// The number of the call.
         number: i64,
         /// The agent's result.
-        answer: agent::AgentResult,
+        answer: agents::AgentResult,
     },
     /// An [`Action::Order`] has finished.
     Done {
@@ -241,4 +241,13 @@ pub struct ForceRequest {
     pub lost: BTreeSet<String>,
     /// The generation on the node's disk, by volume number.
     pub found: BTreeMap<u16, u64>,
+}
+
+/// The leader's current activity, for the status display.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaderActivity {
+    /// The running and waiting actions, one per line; empty if there are none.
+    pub doing: Vec<String>,
+    /// The reason why the leader cannot act, if there is one.
+    pub idle: Option<String>,
 }

@@ -57,21 +57,23 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use event::{Action, Contact, DeclinedStep, Event, ForceRequest, LeaderTerm, LogLevel, MembershipView};
+pub use event::{
+    Action, Contact, DeclinedStep, Event, ForceRequest, LeaderActivity, LeaderTerm, LogLevel, MembershipView,
+};
 pub use planning::{ComputedPlan, PlanRequest};
 pub use quorum_loss::SelfStopOutcome;
 pub use replacement::{CRASH_RESUME_TIMEOUT, REPLACEMENT_TIMEOUT};
 pub use resource_state::FORCE_TIMEOUT;
 pub use succession::{ReplacementStep, Resumption};
 
-use super::agent::{AgentCall, AgentClass, AgentResult, Native};
 use super::execution::in_flight::InFlight;
 use super::execution::{Executor, management_modes, node, transition};
 use super::grants::{Holder, HolderEvent, HolderSettings, LeaderEvent, LeaseTiming};
-use super::history::Report;
-use super::self_stop;
 use super::state::{ClusterState, Entry, Incarnation};
 use super::status::Timestamp;
+use crate::agents::{AgentCall, AgentClass, AgentResult, Native};
+use crate::grants::self_stop;
+use crate::state::history::Report;
 use leader::LeaderState;
 use shimai_model::time::Instant;
 
@@ -320,7 +322,7 @@ impl Controller {
             return;
         }
         if let Some(configuration) = self.state.configuration() {
-            let compiled = crate::effective::compiled(configuration);
+            let compiled = crate::scheduler::effective::compiled(configuration);
             self.lease_bound_services = self_stop::lease_bound_services(&compiled);
             let modes = management_modes(configuration, &self.state.status, &self.node);
             self.configure_outages(&compiled);
@@ -339,7 +341,8 @@ impl Controller {
         match entry {
             _ if !is_new => {}
             // No plan depends on it, so it must not interrupt a failover.
-            Entry::Report(Report::Attribute { name, .. }) if super::log_command::is_reserved_attribute(name) => {}
+            Entry::Report(Report::Attribute { name, .. }) if crate::state::log_command::is_reserved_attribute(name) => {
+            }
             Entry::Report(report) => {
                 if let Report::Lost { node, .. } | Report::Left { node, .. } = report {
                     self.on_absence_logged(node);

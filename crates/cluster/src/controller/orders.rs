@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::volumes::Order;
 use super::{Action, Controller};
-use crate::agent::AgentResult;
+use crate::agents::AgentResult;
 use crate::grants::{self, HolderEvent};
 use crate::state::Entry;
 use crate::status::code;

@@ -11,14 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Controller;
-use crate::commands::draft;
-use crate::configuration::{Configuration, NoQuorum, ServiceKind};
-use crate::effective;
+use crate::configuration::relations::Relations;
+use crate::configuration::{Configuration, NoQuorum, ServiceKind, tree};
 use crate::execution::node::Pause;
 use crate::fencing::built_in::{WATCHDOG, timeout_of};
 use crate::fencing::device::FenceDevice;
 use crate::grants::{OUTAGE_TIMEOUT, OutageWait, SELF_STOP_TIMEOUT};
-use crate::relations::Relations;
+use crate::scheduler::effective;
 use crate::state::Charter;
 use shimai_model::time::Instant;
 
@@ -50,7 +49,7 @@ impl OutagePolicy {
     fn of(configuration: &Configuration, lease_bound: &BTreeSet<String>, node: &str) -> Self {
         let volumes = effective::granted_volumes(configuration);
         let mut urgent = BTreeSet::new();
-        for service in draft::all(&configuration.services) {
+        for service in tree::all(&configuration.services) {
             let ServiceKind::Primitive(primitive) = &service.kind else { continue };
             let is_address = primitive.agent.rsplit(':').next().is_some_and(|name| ADDRESS_AGENTS.contains(&name));
             if is_address || !(lease_bound.contains(&service.id) || volumes.contains_key(&service.id)) {
@@ -176,7 +175,7 @@ impl Controller {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::self_stop::lease_bound_services;
+    use crate::grants::self_stop::lease_bound_services;
 
     fn policy(more: &str) -> OutagePolicy {
         let text = format!(

@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::LeaderTerm;
-use crate::commands::ConfigurationChange;
+use crate::commands::{ConfigurationChange, service_control};
+use crate::execution::start_retry::{FailedStart, RetryCheck};
 use crate::execution::transition::ConcurrencyLimits;
 use crate::execution::{OperationKey, Transition, deferral};
-use crate::grants::LeaseTiming;
-use crate::plan::{Action, Plan, Task};
-use crate::start_retry::{FailedStart, RetryCheck};
+use crate::grants::{LeaseTiming, self_stop};
+use crate::scheduler::{effective, schedule};
 use crate::state::ClusterState;
+use crate::status::plan::{Action, Plan, Task};
 use crate::status::{Status, Timestamp};
-use crate::{domain, effective, schedule, self_stop};
 use shimai_model::time::Instant;
 
 /// Concurrent actions on one node if `node-action-limit` is 0. Without a limit, probing a thousand resources would fill the queues
@@ -104,8 +104,8 @@ impl PlanRequest {
         if is_partial {
             plan.retain(is_due_first);
         }
-        let move_cleanup =
-            domain::settle(&effective::written(&self.state), &status, self.date, &plan).filter(|_| !is_partial);
+        let move_cleanup = service_control::settle(&effective::written(&self.state), &status, self.date, &plan)
+            .filter(|_| !is_partial);
         deferral::defer_related(&mut plan, &mut configuration, &self.state, &self.in_flight);
         let transition = (!plan.actions.is_empty()).then(|| {
             let limit = |count: usize| (count > 0).then_some(count);
@@ -132,9 +132,9 @@ impl PlanRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::controller::LeaderActivity;
     use crate::controller::{Action, Controller, Event, MembershipView};
-    use crate::history::Report;
-    use crate::report::overview::LeaderActivity;
+    use crate::state::history::Report;
     use crate::state::{Entry, Incarnation, LeaderId};
 
     /// A leader of the nodes `a` and `b` that plans in the background.

@@ -10,11 +10,11 @@
 
 use super::leader::RECHECK_INTERVAL;
 use super::{Action, Controller, LogLevel};
+use crate::commands::policy::{self, PolicyInput, Preferences};
 use crate::configuration::AbsolutePath;
-use crate::effective;
-use crate::plan::Plan;
-use crate::policy::{self, PolicyInput, Preferences};
+use crate::scheduler::effective;
 use crate::status::Status;
+use crate::status::plan::Plan;
 use shimai_model::time::Instant;
 
 /// The leader's state for the `policy-exec` program.

@@ -69,8 +69,8 @@ impl PollScope {
 mod tests {
     use super::*;
     use crate::catalog::GrantChange;
-    use crate::history::Report;
     use crate::sample::Sample;
+    use crate::state::history::Report;
 
     #[test]
     fn poll_visits_only_touched_resources_until_a_shared_input_changes_or_time_passes() {

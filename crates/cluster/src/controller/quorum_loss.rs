@@ -14,20 +14,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Action, Controller, LogLevel};
-use crate::agent::result::is_expected;
+use crate::agents::result::is_expected;
 use crate::configuration::{NoQuorum, Role};
-use crate::effective;
 use crate::execution::node::Pause;
-use crate::execution::transition;
 use crate::execution::transition::ConcurrencyLimits;
-use crate::execution::{Executor, Transition, node};
+use crate::execution::{Executor, Transition, node, transition};
 use crate::fencing::device::FenceDevice;
 use crate::grants::SELF_STOP_TIMEOUT;
-use crate::history::Report;
-use crate::plan::{self, Task};
-use crate::schedule;
+use crate::scheduler::{effective, schedule};
+use crate::state::history::Report;
 use crate::state::{Entry, LeaderId};
 use crate::status::JoinState;
+use crate::status::plan::{self, Task};
 use shimai_model::time::Instant;
 
 /// The offset of self-stop call numbers. It separates them from those of the executor that serves the leader.

@@ -196,7 +196,7 @@ impl Controller {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Report;
+    use crate::state::history::Report;
     use crate::state::{Entry, LeaderId};
     use crate::status::Timestamp;
 
@@ -208,7 +208,7 @@ mod tests {
 
     impl Observer {
         fn new() -> Self {
-            let mut observer = Self(crate::effective::tests::state(""), Replacements::default());
+            let mut observer = Self(crate::scheduler::effective::tests::state(""), Replacements::default());
             observer.start(OLD);
             observer.report(Report::Joined { node: "a".into(), daemon: Some(OLD), at: None });
             observer

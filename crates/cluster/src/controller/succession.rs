@@ -16,13 +16,12 @@ use std::sync::Arc;
 
 use super::replacement::{Notice, REPLACEMENT_ATTRIBUTE};
 use super::{Controller, LogLevel};
-use crate::agent::{AgentCall, AgentClass, AgentResult, Native};
-use crate::effective;
+use crate::agents::{AgentCall, AgentClass, AgentResult, Native};
 use crate::grants::{HolderEvent, SELF_STOP_TIMEOUT};
-use crate::history::{Report, SHUTDOWN_ATTRIBUTE};
-use crate::self_stop::is_active;
+use crate::scheduler::effective;
+use crate::state::history::{Report, SHUTDOWN_ATTRIBUTE};
 use crate::state::{ClusterState, MemberKind};
-use crate::status::{NodeStatus, code};
+use crate::status::{NodeStatus, code, is_active};
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 

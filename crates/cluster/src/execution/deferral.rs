@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 
 use super::OperationKey;
+use crate::configuration::dependencies::ResourceIndex;
+use crate::configuration::relations::Relations;
 use crate::configuration::{Configuration, PlacementStrategy};
-use crate::dependencies::ResourceIndex;
-use crate::effective;
-use crate::plan::{Action, Plan, Task};
-use crate::relations::Relations;
+use crate::scheduler::effective;
 use crate::state::ClusterState;
+use crate::status::plan::{Action, Plan, Task};
 
 /// Reduces `plan` to what may run beside `in_flight`, which has the node of each operation. `configuration` is the plan's;
 /// the operations are subtracted from its action limits.

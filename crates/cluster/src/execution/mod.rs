@@ -15,6 +15,7 @@ pub(crate) mod deferral;
 pub mod in_flight;
 pub mod node;
 mod requests;
+pub(crate) mod start_retry;
 pub mod transition;
 
 use std::collections::BTreeMap;
@@ -22,10 +23,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::agent::AgentCall;
 use super::configuration::{Configuration, Meta, Service, ServiceKind};
-use super::state::LeaderId;
 use super::status::{ParameterDigests, Status};
+use crate::agents::AgentCall;
+pub use crate::state::history::OperationId;
 
 pub use in_flight::InFlightQuery;
 pub use node::Executor;
@@ -38,17 +39,6 @@ pub use self::{
     OperationId as Ticket, OperationKey as Key, ResultContext as Terms, Transition as Round, in_flight as inquiry,
     management_modes as cares, transition as round,
 };
-
-/// The unique id of a request to a node. Ids of later leaders and transitions compare greater.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct OperationId {
-    /// The leader that sent the request.
-    pub leader: LeaderId,
-    /// The number of that leader's transition. It is unrelated to the rounds that confirm leadership.
-    pub round: u64,
-    /// The index of the step in that transition.
-    pub step: usize,
-}
 
 /// A request from the leader to a node, for one step of a transition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,10 +20,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::in_flight::InFlight;
 use super::{ManagementMode, NodeOperation, NodeRequest, OperationId, OperationKey};
-use crate::agent::{AgentCall, AgentResult};
+use crate::agents::{AgentCall, AgentResult};
 use crate::configuration::Configuration;
-use crate::dependencies::ResourceIndex;
-use crate::history::Report;
+use crate::configuration::dependencies::ResourceIndex;
+use crate::state::history::Report;
 use crate::state::{Incarnation, LeaderId};
 use crate::status::Timestamp;
 use service::{QueuedOperation, RecurringOperation, ServiceOperations};

@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{NestedPrimitive, NodeOperation, OperationKey, ResultContext, primitives};
-use crate::agent::notification::{NotifyLists, NotifyPhase};
-use crate::agent::{AgentCall, AgentClass, Native};
-use crate::cib::values::duration;
-use crate::configuration::{Configuration, OnFail, Operation, Primitive, Role, ServiceKind};
-use crate::digest;
-use crate::history::Report;
-use crate::misconfiguration::is_rejection;
-use crate::plan::{Action, Plan, Task};
+use crate::agents::notification::{NotifyLists, NotifyPhase};
+use crate::agents::{AgentCall, AgentClass, Native};
+use crate::configuration::values::duration;
+use crate::configuration::{Configuration, OnFail, Operation, Primitive, Role, ServiceKind, digest};
+use crate::scheduler::misconfiguration::is_rejection;
 use crate::state::ClusterState;
+use crate::state::history::Report;
+use crate::status::plan::{Action, Plan, Task};
 use crate::status::{ParameterDigests, Timestamp, code};
 
 /// The timeout of an operation that has none configured.

@@ -7,12 +7,13 @@ use std::time::Duration;
 use super::node::{Action as NodeAction, Event as NodeEvent};
 use super::transition::{Action, ConcurrencyLimits, Event, TransitionEnd};
 use super::*;
-use crate::agent::AgentResult;
+use crate::agents::AgentResult;
 use crate::configuration::{
     ClusterOptions, Configuration, Meta, Node, Operation, OrderConstraint, OrderedAction, Primitive, Role,
 };
-use crate::history::Report;
-use crate::schedule;
+use crate::scheduler::schedule;
+use crate::state::LeaderId;
+use crate::state::history::Report;
 use crate::state::{ClusterState, Entry, Incarnation, Revision};
 use crate::status::{Timestamp, code};
 use shimai_model::time::Instant;

@@ -21,10 +21,10 @@ use std::time::Duration;
 
 use super::requests::{RequestBuilder, StepRequest};
 use super::{NodeOperation, NodeRequest, OperationId, OperationKey};
-use crate::agent::result;
-use crate::history::Report;
-use crate::plan::{Plan, Task};
+use crate::agents::result;
+use crate::state::history::Report;
 use crate::state::{ClusterState, LeaderId};
+use crate::status::plan::{Plan, Task};
 use crate::status::{OperationRecord, Timestamp};
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;

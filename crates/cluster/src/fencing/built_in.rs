@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::device::FenceDevice;
 use super::metadata::{FenceMetadata, FenceParameter, SupportedAction};
 use super::parameters::FenceParameters;
-use crate::cib::values::{boolean, duration};
+use crate::configuration::values::{boolean, duration};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::device::Delays;
+use crate::configuration::score::Score;
 use crate::configuration::{Configuration, Meta, Role, Service, ServiceKind};
-use crate::plan::Plan;
-use crate::score::Score;
+use crate::status::plan::Plan;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -88,7 +88,7 @@ pub(super) fn mix(seed: u64) -> u64 {
 mod tests {
     use super::*;
     use crate::configuration::Primitive;
-    use crate::plan::{Assignment, Placement};
+    use crate::status::plan::{Assignment, Placement};
 
     #[test]
     fn of_two_sides_exactly_one_waits() {

@@ -13,14 +13,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::built_in;
 use super::hosts::{HostCheck, Hosts, PlugList};
 use super::metadata::FenceMetadata;
 use super::parameters::{FenceParameters, mask_secret, normalize};
-use super::power;
-use crate::cib::values::{boolean, duration};
+use super::{built_in, power};
+use crate::configuration::score::Score;
+use crate::configuration::values::{boolean, duration};
 use crate::configuration::{Configuration, Role, Service, ServiceKind};
-use crate::score::Score;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]

@@ -13,7 +13,7 @@ use super::report::{
     Attempt, AttemptOutcome, Confirmation, ConfirmationSource, FenceFailure, FenceOutcome, FenceReport,
 };
 use super::steps::{FenceAction, FenceTask, needs_power_on, plan};
-use super::topology::levels_of;
+use crate::configuration::topology::levels_of;
 use shimai_model::time::Instant;
 
 /// The delay before the power state is checked again, because a device may be slow to report a change.

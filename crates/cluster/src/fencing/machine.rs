@@ -24,8 +24,8 @@ use super::report::{
     Confirmation, ConfirmationSource, FenceOutcome, FenceRecord, FenceRefusal, FenceReport, VoidReason,
 };
 use super::steps::FenceAction;
-use super::topology::FencingLevel;
-use crate::state::Incarnation;
+use crate::configuration::topology::FencingLevel;
+use shimai_model::member::Incarnation;
 use shimai_model::time::Instant;
 
 // The names that release 0.1.0 used.

@@ -13,14 +13,14 @@ pub mod machine;
 pub mod metadata;
 mod operation;
 pub mod parameters;
-pub mod pattern;
 mod power;
 pub mod report;
 pub mod slot;
 mod status;
 pub mod steps;
-pub mod topology;
 pub mod unfencing;
+
+pub use crate::configuration::{pattern, topology};
 
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::call::FenceResult;
 use super::device::FenceVerb;
-use crate::state::Incarnation;
+use shimai_model::member::Incarnation;
 use shimai_model::time::Instant;
 
 // The names that release 0.1.0 used.

@@ -20,8 +20,7 @@
 use bytes::{Buf, BufMut};
 use thiserror::Error;
 
-use crate::grants::QuorumMark;
-use crate::state::{Charter, Incarnation};
+use shimai_model::member::{Charter, Incarnation};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -202,6 +201,15 @@ impl SlotHeartbeat {
             taken: body.get_u64_le(),
         }))
     }
+}
+
+/// A node's block on the quorum disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QuorumMark {
+    /// The node's voter-set epoch.
+    pub charter: Charter,
+    /// Whether the node claims the vote, to continue alone from that epoch.
+    pub claims: bool,
 }
 
 impl QuorumMark {

@@ -11,8 +11,8 @@ use super::metadata::FenceMetadata;
 use super::metadata::tests::POWER;
 use super::report::{Confirmation, ConfirmationSource, FenceReport};
 use super::steps::FenceAction;
-use super::topology::FencingLevel;
-use crate::state::Incarnation;
+use crate::configuration::topology::FencingLevel;
+use shimai_model::member::Incarnation;
 use shimai_model::time::Instant;
 
 /// The behaviour of a simulated device.

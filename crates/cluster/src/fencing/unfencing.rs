@@ -56,10 +56,10 @@ pub fn warnings(status: &Status) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Report;
+    use crate::scheduler::{effective, schedule};
+    use crate::state::history::Report;
     use crate::state::{Entry, LeaderId};
     use crate::status::Timestamp;
-    use crate::{effective, schedule};
 
     #[test]
     fn nothing_starts_on_a_node_before_it_is_unfenced() {

@@ -15,10 +15,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::copies::{CopyEntry, CopyRecord};
 use super::lease::LeaseTiming;
-use super::record::{GrantEntry, Grantee, HolderClaim, Record};
-use crate::catalog::is_online;
+use crate::state::catalog::is_online;
+use crate::state::grants::copies::{CopyEntry, CopyRecord};
+use crate::state::grants::record::{GrantEntry, Grantee, HolderClaim, Record};
 use crate::state::{ClusterState, Entry, Incarnation};
 use shimai_model::copies::{CopyReport, CopyState};
 use shimai_model::mutants::Mutant;

@@ -8,59 +8,14 @@
 //! Each node publishes its [`Reach`] as a transient attribute, which only orders the promotion scores. The role therefore
 //! stays where it is unless another node has shown that it can serve, and is allowed to.
 
-use std::fmt;
-
-use super::copies::CopyRecord;
 use super::copy_tracker::TrackerInput;
-use super::record::Record;
-use crate::catalog::is_online;
-use crate::status::Status;
+use crate::state::catalog::is_online;
+use crate::state::grants::copies::CopyRecord;
+use crate::state::grants::reach::Reach;
+use crate::state::grants::record::Record;
 use shimai_model::copies::{CopyReport, CopyState};
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
-
-/// Whether a node reaches enough copies to acknowledge writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reach {
-    /// The holder of the grant with this epoch does not.
-    CutOff(u64),
-    /// This node does, and can succeed the holder of this epoch.
-    Ready(u64),
-    /// This node has given up the role, and has not shown since that it does.
-    Unproven,
-}
-
-impl fmt::Display for Reach {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::CutOff(epoch) => write!(f, "cut-off:{epoch}"),
-            Self::Ready(epoch) => write!(f, "ready:{epoch}"),
-            Self::Unproven => f.write_str("unproven"),
-        }
-    }
-}
-
-impl Reach {
-    /// The name of the node attribute.
-    pub(crate) fn attribute(resource: &str) -> String {
-        format!("#reach-{resource}")
-    }
-
-    /// What an online node has published in `attribute`.
-    pub(crate) fn of(status: &Status, node: &str, attribute: &str) -> Option<Self> {
-        let value = status.nodes.get(node).filter(|it| it.is_member)?.attributes.get(attribute)?;
-        match value.split_once(':') {
-            Some(("cut-off", epoch)) => epoch.parse().ok().map(Self::CutOff),
-            Some(("ready", epoch)) => epoch.parse().ok().map(Self::Ready),
-            _ => (value == "unproven").then_some(Self::Unproven),
-        }
-    }
-
-    /// True if any host has published this in `attribute`.
-    pub(crate) fn is_published(self, status: &Status, copies: &CopyRecord, attribute: &str) -> bool {
-        copies.set.hosts.keys().any(|node| Self::of(status, node, attribute) == Some(self))
-    }
-}
 
 /// One node's part in the hand-over of one resource.
 #[derive(Debug, Default)]

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::lease::{LeaseTiming, Permit, Renewal, RenewalReply};
 use super::lease_state::{HolderContext, LeaseState, OutageWait, RoleStep};
-use super::record::{GrantEntry, Grantee};
+use crate::state::grants::record::{GrantEntry, Grantee};
 use crate::state::{ClusterState, Incarnation};
 use shimai_model::ids::Ticket;
 use shimai_model::mutants::Mutant;

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::lease::{LeaseTiming, Renewal, RenewalReply};
 use super::next_generation;
-use super::record::{GrantEntry, Grantee, Record};
+use crate::state::grants::record::{GrantEntry, Grantee, Record};
 use crate::state::{ClusterState, Incarnation, LeaderId};
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;

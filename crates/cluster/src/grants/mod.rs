@@ -7,11 +7,10 @@
 //! can guarantee depends on the lease.
 //!
 //! ```text
-//! record       the state in the log, and each entry's preconditions
 //! lease        timing, renewals, and the data path's permit
 //! leader       answers renewals, proposes grants
 //! holder       a node: renews, promotes in steps (`lease_state`), drops and adds replicas
-//! copies       the record of a multi-copy resource; `copy_tracker` drops and adds its replicas
+//! copy_tracker drops and adds the replicas of a multi-copy resource
 //! two_node     failover with only two voters
 //! quorum_disk  their third vote on a shared disk
 //! ```
@@ -29,30 +28,33 @@
 //! | `RoleStep::Quiesce` | Finishes the requests in flight, flushes and demotes. |
 //! | `Renewal::heard` | The number of the last renewal whose reply arrived. |
 //!
-//! Handled elsewhere: the log, the data path, performing actions, and the cluster handshake (`replica::lease`).
+//! Handled elsewhere: the records (`state::grants`), the log, the data path, performing actions, and the cluster handshake (`replica::lease`).
 //! `docs/dev/grants.md` describes the protocol.
 
-mod copies;
 mod copy_tracker;
 mod hand_over;
 mod holder;
 mod leader;
 mod lease;
 mod lease_state;
+pub mod quorum;
 mod quorum_disk;
-mod record;
+pub mod self_stop;
 mod two_node;
 
-pub use copies::{COPIES_ATTRIBUTE, CopyEntry, CopyRecord};
+pub use crate::fencing::slot::QuorumMark;
+pub use crate::state::grants::{COPIES_ATTRIBUTE, CopyEntry, CopyRecord};
+pub use crate::state::grants::{
+    ForcedGrant, GenerationChain, GrantEntry, GrantLedger, GrantRefusal, Grantee, HolderClaim, Record,
+};
 pub(crate) use copy_tracker::{CopyTracker, TrackerAction, TrackerInput};
-pub(crate) use hand_over::{HandOver, Reach};
+pub(crate) use hand_over::HandOver;
 pub use holder::{Action as HolderAction, Event as HolderEvent, Holder, SELF_STOP_TIMEOUT, Settings as HolderSettings};
 pub use leader::{Action as LeaderAction, Event as LeaderEvent, Leader};
 pub use lease::{LeaseTiming, Permit, Renewal, RenewalReply, TimingError};
 pub use lease_state::RoleStep;
 pub(crate) use lease_state::{OUTAGE_TIMEOUT, OutageWait};
-pub use quorum_disk::{QuorumMark, Vote};
-pub use record::{ForcedGrant, GenerationChain, GrantEntry, GrantLedger, GrantRefusal, Grantee, HolderClaim, Record};
+pub use quorum_disk::Vote;
 pub use shimai_model::mutants::mutant;
 pub use two_node::{
     Action as TwoNodeAction, Event as TwoNodeEvent, FailoverMethod, TwoNodeFailover, View as TwoNodeView, goes_first,

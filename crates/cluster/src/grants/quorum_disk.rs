@@ -19,21 +19,13 @@
 
 use std::time::Duration;
 
+use crate::fencing::slot::QuorumMark;
 use crate::state::Charter;
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
 /// How often an unchanged mark is rewritten, so that a failed disk is detected before it is needed.
 const REWRITE_INTERVAL: Duration = Duration::from_secs(2);
-
-/// A node's block on the quorum disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct QuorumMark {
-    /// The node's voter-set epoch.
-    pub charter: Charter,
-    /// Whether the node claims the vote, to continue alone from that epoch.
-    pub claims: bool,
-}
 
 /// The state of the quorum disk's vote, according to the peer's mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -21,12 +21,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::next_generation;
-use super::quorum_disk::{QuorumDisk, QuorumMark, Vote};
-use super::record::Grantee;
+use super::quorum_disk::{QuorumDisk, Vote};
 use crate::fencing::delay::{PartitionSide, priority};
+use crate::fencing::slot::QuorumMark;
+use crate::scheduler::{effective, schedule};
+use crate::state::grants::record::Grantee;
 use crate::state::{Charter, ClusterState, Incarnation};
 use crate::status::Timestamp;
-use crate::{effective, schedule};
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 

@@ -16,10 +16,10 @@ use std::fmt::Write;
 use self::prediction::{Prediction, Predictor};
 pub use self::risks::{LossRisk, PlannedChange, explain_losses, loss_risks, stop_warnings};
 use crate::grants::FailoverMethod;
-use crate::plan::Plan;
-use crate::quorum::VoterSet;
+use crate::grants::quorum::VoterSet;
 use crate::state::{ClusterState, MemberKind};
 use crate::status::Timestamp;
+use crate::status::plan::Plan;
 use shimai_model::names::nearest;
 
 // The names that release 0.1.0 used.
@@ -183,10 +183,11 @@ mod tests {
 
     use super::*;
     use crate::commands;
-    use crate::history::Report;
+    use crate::grants;
+    use crate::scheduler::effective;
+    use crate::state::history::Report;
     use crate::state::{Entry, Incarnation, LeaderId, Member, Revision};
     use crate::status::{self, code};
-    use crate::{effective, grants};
 
     const SERVICES: &str = "\
 property set stonith-enabled=false

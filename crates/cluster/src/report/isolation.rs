@@ -10,13 +10,12 @@ use std::time::Duration;
 use super::overview::{Overview, ServiceLine, format_seconds};
 use super::status_text;
 use super::status_text::StatusHeader;
-use crate::commands::draft;
-use crate::configuration::Configuration;
-use crate::effective;
-use crate::history;
-use crate::history::Report;
-use crate::plan::Plan;
+use crate::configuration::{Configuration, tree};
+use crate::scheduler::effective;
+use crate::state::history;
+use crate::state::history::Report;
 use crate::status::code;
+use crate::status::plan::Plan;
 
 /// The role of a service whose state is not known.
 pub const UNKNOWN: &str = "Unknown";
@@ -81,7 +80,7 @@ impl Isolation {
     /// The role of a service on this node; `None` on an arbiter.
     fn local_role(&self, configuration: &Configuration, service: &str) -> Option<&'static str> {
         configuration.nodes.iter().find(|node| node.name == self.node)?;
-        let root = draft::root(&configuration.services, service.split(':').next().unwrap_or(service));
+        let root = tree::root(&configuration.services, service.split(':').next().unwrap_or(service));
         Some(match self.local.0.get(service).copied().unwrap_or(UNKNOWN) {
             "Started" if root.is_some_and(|root| root.meta.is_promotable == Some(true)) => "Unpromoted",
             role => role,

@@ -1,12 +1,16 @@
-//! Reports for the operator: status text, overview, health, forecast, remedies and timeline.
+//! Reports for the operator: status text, overview, health, forecast, advice and alerts.
 
+pub mod advice;
+pub mod alert;
 pub mod forecast;
 pub mod health;
 pub mod isolation;
 pub mod overview;
+pub(crate) mod placement;
 pub(super) mod remedy;
 pub mod status_text;
-pub mod timeline;
+
+pub use crate::state::timeline;
 
 /// The number of names that one line of a report lists.
 const NAMES_MAX: usize = 6;

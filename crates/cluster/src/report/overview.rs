@@ -7,9 +7,10 @@ use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 
-use crate::effective;
-use crate::plan::{Assignment, Placement, Plan};
+pub use crate::controller::LeaderActivity;
+use crate::scheduler::effective;
 use crate::state::ClusterState;
+use crate::status::plan::{Assignment, Placement, Plan};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -46,15 +47,6 @@ pub struct Overview {
     pub volumes: Vec<VolumeLine>,
     /// The recorded failures.
     pub failures: Vec<FailureLine>,
-}
-
-/// The leader's current activity, for the status display.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaderActivity {
-    /// The running and waiting actions, one per line; empty if there are none.
-    pub doing: Vec<String>,
-    /// The reason why the leader cannot act, if there is one.
-    pub idle: Option<String>,
 }
 
 /// The status of one cluster member.

@@ -5,13 +5,13 @@
 //!
 //! `scheduler::explain` explains the placement, and `replica::admin::why` explains problems of a replica.
 
-use crate::advice;
-use crate::advice::AdviceGoal;
+use super::advice;
+use super::advice::AdviceGoal;
 use crate::configuration::{Configuration, Role};
-use crate::effective;
-use crate::effective::OUT_OF_SYNC_SCORE;
-use crate::effective::copies::{NO_HOST_NOTE, TOO_FEW_COPIES_NOTE, note_attribute};
-use crate::plan::{Placement, Plan, Reason, Task};
+use crate::scheduler::effective;
+use crate::scheduler::effective::OUT_OF_SYNC_SCORE;
+use crate::scheduler::effective::copies::{NO_HOST_NOTE, TOO_FEW_COPIES_NOTE, note_attribute};
+use crate::status::plan::{Placement, Plan, Reason, Task};
 use crate::status::{NodeStatus, Status, Timestamp, code};
 
 const DATA_LOSS_WARNING: &str = "primary --force discards all data that only other nodes have";

@@ -5,13 +5,12 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use crate::agent::result;
-use crate::commands::draft;
-use crate::configuration::{Configuration, Role, Service, ServiceKind};
-use crate::effective;
-use crate::plan::{Placement, Plan, Reason};
+use crate::agents::result;
+use crate::configuration::{Configuration, Role, Service, ServiceKind, tree};
+use crate::scheduler::effective;
 use crate::state::ClusterState;
 use crate::status::Status;
+use crate::status::plan::{Placement, Plan, Reason};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -59,7 +58,7 @@ pub fn render_sections(
         match argument.as_str() {
             "nodes" => write_nodes(&mut text, header, plan),
             "resources" => write_services(&mut text, configuration, plan),
-            service => draft::find(&configuration.services, service)
+            service => tree::find(&configuration.services, service)
                 .into_iter()
                 .for_each(|service| write_service(&mut text, service, plan, "  ")),
         }
@@ -273,8 +272,8 @@ pub fn failures(status: &Status, service_names: &[String], node: Option<&str>) -
 mod tests {
     use super::*;
     use crate::commands;
-    use crate::history::Report;
-    use crate::schedule;
+    use crate::scheduler::schedule;
+    use crate::state::history::Report;
     use crate::state::{Entry, LeaderId, Member, MemberKind, Revision};
     use crate::status::Timestamp;
 

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use super::{INCARNATION, Sample};
 use crate::catalog::{Edit, GrantChange};
+use crate::commands;
 use crate::grants::{CopyRecord, GrantEntry, Grantee, HolderClaim, Record};
-use crate::history::Report;
+use crate::scheduler::effective;
+use crate::state::history::Report;
 use crate::state::{ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Refusal};
 use crate::status::Timestamp;
-use crate::{commands, effective};
 use shimai_model::copies::{CopyHost, CopySet};
 
 impl Sample {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::node_info::NodeIndex;
 use super::part::PartIndex;
-use crate::plan::Task;
+use crate::status::plan::Task;
 
 /// The index of a step in `ActionGraph::all`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

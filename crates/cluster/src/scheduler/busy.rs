@@ -10,15 +10,14 @@
 
 use std::collections::BTreeSet;
 
-use super::Scheduler;
 use super::node_info::NodeIndex;
 use super::part::PartIndex;
+use super::{Scheduler, volume_users};
+use crate::configuration::dependencies::{Dependencies, ResourceIndex};
+use crate::configuration::score::Score;
 use crate::configuration::{NoQuorum, Role, ServiceKind};
-use crate::dependencies::{Dependencies, ResourceIndex};
-use crate::plan::Reason;
-use crate::score::Score;
+use crate::status::plan::Reason;
 use crate::status::{OperationRecord, code};
-use crate::volume_users;
 
 impl Scheduler<'_> {
     /// Whether the record is a refused stop, for which the operator has not configured another response.

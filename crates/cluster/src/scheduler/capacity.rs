@@ -9,9 +9,9 @@ use super::Scheduler;
 use super::action_graph::{EdgeFlags, StepIndex};
 use super::node_info::NodeIndex;
 use super::part::{PartIndex, PartKind};
+use crate::configuration::score::Score;
 use crate::configuration::{PlacementStrategy, ServiceKind};
-use crate::plan::Task;
-use crate::score::Score;
+use crate::status::plan::Task;
 
 /// Utilization amounts by attribute name.
 type Utilization = BTreeMap<String, i64>;

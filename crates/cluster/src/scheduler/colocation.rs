@@ -10,8 +10,8 @@ use super::Scheduler;
 use super::node_info::NodeIndex;
 use super::part::{AssignmentState, Part, PartIndex, PartKind, Scores};
 use crate::configuration::Role;
-use crate::plan::Reason;
-use crate::score::Score;
+use crate::configuration::score::Score;
+use crate::status::plan::Reason;
 
 /// A colocation of `dependent` with `primary`.
 #[derive(Clone, Copy, Debug)]

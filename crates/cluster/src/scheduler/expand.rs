@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Scheduler;
 use super::colocation::{ColocationEdge, LocationScope};
 use super::part::{AssignmentState, Part, PartIndex, PartKind};
+use crate::configuration::score::Score;
 use crate::configuration::{Colocation, ColocationSet, Meta, Role, Service, ServiceKind, ServiceSet};
-use crate::score::Score;
 
 impl<'a> Scheduler<'a> {
     /// Creates all parts and their colocations.

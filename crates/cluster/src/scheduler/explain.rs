@@ -5,13 +5,12 @@
 
 use std::fmt::Write;
 
-use super::Scheduler;
 use super::node_info::NodeIndex;
 use super::part::{PartIndex, PartKind, Scores};
 use super::plan_builder::describe_node;
+use super::{Scheduler, effective};
+use crate::configuration::score::Score;
 use crate::configuration::{LocationRule, ScoreSource};
-use crate::effective;
-use crate::score::Score;
 
 /// The maximum number of node and colocation lines in an explanation, to keep it readable.
 const LINES_MAX: usize = 16;
@@ -69,7 +68,7 @@ impl Scheduler<'_> {
         }
         let history = self.status.nodes.get(&name).and_then(|status| status.history.get(self[leaf].name()));
         if let Some(probe) = history.into_iter().flatten().find(|record| self.is_unavailable(leaf, record)) {
-            let (result, service) = (crate::agent::result::describe_code(probe.code), self[leaf].name());
+            let (result, service) = (crate::agents::result::describe_code(probe.code), self[leaf].name());
             reasons.push(format!("its probe returned '{result}' (to probe again: shimai resource cleanup {service})"));
         }
         let failures = self.fail_count(leaf, node);
@@ -98,7 +97,8 @@ impl Scheduler<'_> {
         if !rule.rule.holds(attributes, self.now) {
             return None;
         }
-        let name = format!("rule {} ({})", rule.id, crate::commands::rule::to_arguments(&rule.rule).join(" "));
+        let name =
+            format!("rule {} ({})", rule.id, crate::configuration::rule_text::to_arguments(&rule.rule).join(" "));
         let score = match &rule.worth {
             ScoreSource::Score(score) => *score,
             ScoreSource::Attribute(attribute) => match attributes.get(attribute) {
@@ -199,9 +199,10 @@ fn describe_score(score: Score) -> String {
 mod tests {
     use std::time::Duration;
 
+    use crate::commands;
     use crate::configuration::Configuration;
+    use crate::report::placement::why;
     use crate::status::{JoinState, NodeStatus, OperationRecord, Status, Timestamp, code};
-    use crate::{commands, why};
 
     fn node(runs: Option<&str>) -> NodeStatus {
         let started = OperationRecord {

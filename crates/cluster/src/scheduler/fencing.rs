@@ -10,9 +10,9 @@ use super::Scheduler;
 use super::action_graph::{EdgeFlags, StepIndex};
 use super::node_info::NodeIndex;
 use super::part::PartIndex;
+use crate::configuration::score::Score;
 use crate::configuration::{NoQuorum, Requirement, Role};
-use crate::plan::Task;
-use crate::score::Score;
+use crate::status::plan::Task;
 
 impl Scheduler<'_> {
     /// Marks the nodes to fence. Without quorum only nodes in this partition can be fenced, because the others may have

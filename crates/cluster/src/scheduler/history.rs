@@ -9,11 +9,12 @@ use std::time::Duration;
 use super::Scheduler;
 use super::node_info::{NodeIndex, STATUS_POSITION};
 use super::part::{ParameterChange, PartIndex, PartKind};
-use crate::agent::name::{AgentClass, AgentName};
-use crate::configuration::{MultipleActive, OnFail, Operation, Requirement, Role, ServiceKind, TIMEOUT_DEFAULT};
-use crate::digest;
-use crate::plan::Reason;
-use crate::score::Score;
+use crate::agents::name::{AgentClass, AgentName};
+use crate::configuration::score::Score;
+use crate::configuration::{
+    MultipleActive, OnFail, Operation, Requirement, Role, ServiceKind, TIMEOUT_DEFAULT, digest,
+};
+use crate::status::plan::Reason;
 use crate::status::{OperationRecord, code};
 
 /// The state of a service on one node while its history is replayed.
@@ -258,7 +259,7 @@ impl Scheduler<'_> {
         replay: &mut HistoryReplay,
     ) {
         let on_fail = self.on_fail(part, record);
-        let on_fail = crate::misconfiguration::recovery(on_fail, &self[node].attributes, self[part].name(), record);
+        let on_fail = super::misconfiguration::recovery(on_fail, &self[node].attributes, self[part].name(), record);
         if on_fail == OnFail::Ignore {
             self[part].is_failure_ignored = true;
             return replay.apply_success(record, record.expected, None);

@@ -9,8 +9,8 @@ use super::Scheduler;
 use super::colocation::MergeOptions;
 use super::node_info::NodeIndex;
 use super::part::{AssignmentState, PartIndex};
-use crate::plan::Reason;
-use crate::score::Score;
+use crate::configuration::score::Score;
+use crate::status::plan::Reason;
 
 /// The number of a clone's instances assigned to each node so far.
 type InstanceCounts = BTreeMap<NodeIndex, usize>;

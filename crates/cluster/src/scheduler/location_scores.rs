@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::Scheduler;
 use super::node_info::NodeIndex;
 use super::part::PartIndex;
+use crate::configuration::score::Score;
 use crate::configuration::{Discovery, Location, LocationRule, OnFail, Operation, ScoreSource};
-use crate::plan::{Reason, Task};
-use crate::score::Score;
 use crate::status::Timestamp;
+use crate::status::plan::{Reason, Task};
 
 /// The score that a location constraint gives a service on one node.
 #[derive(Clone, Copy, Debug)]

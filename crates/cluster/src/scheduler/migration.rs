@@ -14,7 +14,7 @@ use super::action_graph::{ActionGraph, EdgeFlags, OrderingEdge, StepIndex};
 use super::node_info::NodeIndex;
 use super::part::PartIndex;
 use crate::configuration::{PlacementStrategy, Role};
-use crate::plan::Task;
+use crate::status::plan::Task;
 use crate::status::{OperationRecord, code};
 
 /// The four steps of a live migration.

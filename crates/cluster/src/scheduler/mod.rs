@@ -10,9 +10,11 @@
 //! ```
 
 mod action_graph;
+pub(crate) mod bans;
 mod busy;
 mod capacity;
 mod colocation;
+pub mod effective;
 mod expand;
 mod explain;
 mod fencing;
@@ -20,6 +22,7 @@ mod history;
 mod instances;
 mod location_scores;
 mod migration;
+pub(crate) mod misconfiguration;
 mod monitors;
 mod node_info;
 mod ordering;
@@ -30,13 +33,15 @@ mod plan_builder;
 mod promotion;
 mod shutdown;
 mod transitions;
+pub mod volume_definitions;
+pub(crate) mod volume_users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Index, IndexMut};
 
 use super::configuration::{Configuration, Meta, NoQuorum, PlacementStrategy, Primitive, Role, Service, ServiceKind};
-use super::plan::Plan;
 use super::status::{Status, Timestamp};
+use crate::status::plan::Plan;
 use action_graph::ActionGraph;
 use colocation::ColocationGraph;
 use location_scores::LocationScore;
@@ -67,6 +72,19 @@ pub(super) struct Scheduler<'a> {
     /// The outermost resources that stay on a node for that reason.
     kept_on: BTreeSet<(PartIndex, NodeIndex)>,
     steps: ActionGraph,
+}
+
+/// Runs the scheduler: places every service, and returns the actions that lead from `status` to that placement.
+#[must_use]
+pub fn schedule(configuration: &Configuration, status: &Status, now: Timestamp) -> Plan {
+    if configuration.options.is_locked && status.has_quorum {
+        // A lock behaves like `no-quorum-policy=freeze` without quorum: running services stay, and nothing starts.
+        let mut frozen = configuration.clone();
+        frozen.options.no_quorum = NoQuorum::Freeze;
+        return schedule(&frozen, &Status { has_quorum: false, ..status.clone() }, now);
+    }
+    let orphans = orphans(configuration, status);
+    Scheduler::new(configuration, &orphans, status, now).run()
 }
 
 impl<'a> Scheduler<'a> {

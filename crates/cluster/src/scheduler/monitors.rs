@@ -7,7 +7,7 @@ use super::action_graph::EdgeFlags;
 use super::node_info::NodeIndex;
 use super::part::{PartIndex, PartKind};
 use crate::configuration::{Discovery, Operation, Role};
-use crate::plan::Task;
+use crate::status::plan::Task;
 
 impl Scheduler<'_> {
     /// Adds a probe for each service whose state is unknown, on every clean online node.

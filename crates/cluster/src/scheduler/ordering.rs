@@ -8,8 +8,8 @@ use super::colocation::ColocationEdge;
 use super::ordering_links::OrderingLink;
 use super::part::{PartIndex, PartKind};
 use crate::configuration::Role;
-use crate::plan::Task;
-use crate::score::Score;
+use crate::configuration::score::Score;
+use crate::status::plan::Task;
 
 /// The phases of a clone's transition, each of which ends before the next begins. Non-promotable clones only stop
 /// before they start.

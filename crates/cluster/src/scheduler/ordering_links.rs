@@ -7,7 +7,7 @@ use super::Scheduler;
 use super::action_graph::EdgeFlags;
 use super::part::{PartIndex, PartKind};
 use crate::configuration::{OrderConstraint, OrderKind, OrderSet, OrderedAction, OrderedSet};
-use crate::plan::Task;
+use crate::status::plan::Task;
 
 /// An ordering between two actions: task `first_task` of `first` precedes task `then_task` of `then`.
 #[derive(Clone, Debug)]

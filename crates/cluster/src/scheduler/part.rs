@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::node_info::NodeIndex;
+use crate::configuration::score::Score;
 use crate::configuration::{Discovery, Meta, Operation, Role, Service, ServiceKind};
-use crate::plan::Reason;
-use crate::score::Score;
+use crate::status::plan::Reason;
 
 /// The index of a part in `Scheduler::parts`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,9 +8,9 @@ use std::cmp::Ordering;
 use super::Scheduler;
 use super::node_info::NodeIndex;
 use super::part::{AssignmentState, PartIndex, PartKind};
+use crate::configuration::score::Score;
 use crate::configuration::{NoQuorum, PlacementStrategy, Role};
-use crate::plan::Reason;
-use crate::score::Score;
+use crate::status::plan::Reason;
 
 impl Scheduler<'_> {
     /// Assigns a node to a part, or returns the one already assigned. Returns `None` for no node, a clone, or a

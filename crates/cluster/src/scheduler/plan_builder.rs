@@ -7,7 +7,7 @@ use super::action_graph::StepIndex;
 use super::node_info::{NodeIndex, NodeInfo};
 use super::part::PartIndex;
 use crate::configuration::{NoQuorum, Role};
-use crate::plan::{Action, Assignment, Placement, Plan, Reason, Task};
+use crate::status::plan::{Action, Assignment, Placement, Plan, Reason, Task};
 
 impl Scheduler<'_> {
     /// Builds the plan from the final steps.

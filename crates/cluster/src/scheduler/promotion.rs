@@ -5,11 +5,11 @@
 
 use super::Scheduler;
 use super::colocation::{ColocationEdge, MergeOptions};
+use super::effective::{NEVER_PROMOTED, PROMOTED_LAST, promotion_limit_attribute};
 use super::node_info::NodeIndex;
 use super::part::{PartIndex, PartKind};
+use crate::configuration::score::Score;
 use crate::configuration::{NoQuorum, Role};
-use crate::effective::{NEVER_PROMOTED, PROMOTED_LAST, promotion_limit_attribute};
-use crate::score::Score;
 
 impl Scheduler<'_> {
     /// Adds positive promotion scores to the location scores of each instance.

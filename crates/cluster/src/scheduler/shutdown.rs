@@ -4,8 +4,8 @@ use super::Scheduler;
 use super::action_graph::EdgeFlags;
 use super::node_info::NodeIndex;
 use super::part::PartIndex;
-use crate::plan::Task;
-use crate::score::Score;
+use crate::configuration::score::Score;
+use crate::status::plan::Task;
 
 impl Scheduler<'_> {
     /// Adds the cleanup and shutdown steps, with their ordering.

@@ -7,7 +7,7 @@ use super::Scheduler;
 use super::node_info::NodeIndex;
 use super::part::{ParameterChange, PartIndex};
 use crate::configuration::{MultipleActive, NoQuorum, Requirement, Role};
-use crate::plan::Task;
+use crate::status::plan::Task;
 
 /// The transition that a primitive has to make.
 struct ServiceTransition {

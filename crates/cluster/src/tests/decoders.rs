@@ -4,10 +4,9 @@ use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
 use crate::address::{MacAddress, frames};
-use crate::cib;
 use crate::cib::Cib;
 use crate::configuration::Configuration;
-use crate::{agent, commands, fencing};
+use crate::{agents, cib, commands, fencing};
 
 const COMMANDS: &str = include_str!("../../../../tests/golden/data/cluster/shop.words");
 const CIB: &str = include_str!("../../../../tests/golden/data/cluster/shop.cib");
@@ -23,7 +22,7 @@ fn accepted_by(text: &str) -> [bool; 4] {
     [
         commands::import(&nodes, text, false).map(|change| commands::render(&change.configuration)).is_ok(),
         Cib::parse(text).map(|read| cib::write(&read.configuration)).is_ok(),
-        agent::AgentMetadata::parse(text).is_ok(),
+        agents::AgentMetadata::parse(text).is_ok(),
         fencing::metadata::FenceMetadata::parse(text).is_ok(),
     ]
 }

@@ -4,8 +4,8 @@
 pub(super) mod decoders;
 
 use super::cib::Cib;
-use super::schedule;
 use super::status::Timestamp;
+use crate::scheduler::schedule;
 
 /// The plan for nodes `a` and `b`, with fencing if there is a device.
 fn plan(resources: &str, constraints: &str, status: &str) -> String {

@@ -1,7 +1,7 @@
 //! Operations on a volume whose disks are in the in-sync set, but incomplete, lost or unreadable.
 
 use super::*;
-use crate::storage::{self, StorageCondition, StorageProblem, StorageReport};
+use crate::state::storage::{self, StorageCondition, StorageProblem, StorageReport};
 
 impl Cluster {
     fn report(&mut self, node: &str, condition: StorageCondition) {

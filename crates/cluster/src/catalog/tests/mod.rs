@@ -10,7 +10,8 @@ mod users;
 
 use super::*;
 use crate::grants::{GrantEntry, Grantee, HolderClaim};
-use crate::history::Report;
+use crate::state::ClusterState;
+use crate::state::history::Report;
 use crate::state::{Entry, Incarnation, LeaderId, Member, MemberKind};
 use crate::status::Timestamp;
 
@@ -208,6 +209,10 @@ impl Cluster {
 
     /// The ids of the bans that the scheduler gets.
     fn bans(&self) -> Vec<String> {
-        crate::effective::configuration(&self.state).locations.into_iter().map(|location| location.id).collect()
+        crate::scheduler::effective::configuration(&self.state)
+            .locations
+            .into_iter()
+            .map(|location| location.id)
+            .collect()
     }
 }

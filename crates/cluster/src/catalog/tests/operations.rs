@@ -1,7 +1,7 @@
 //! Each operation's plan, refusals, commit and undo.
 
 use super::*;
-use crate::effective;
+use crate::scheduler::effective;
 
 const BLANK: Origin<'static> = Origin::Blank { size: 8 * MIB };
 

@@ -82,7 +82,7 @@ fn only_changes_of_placement_interrupt_the_scheduler() {
 #[test]
 fn configuration_change_cannot_remove_the_resource_of_a_volume() {
     let cluster = Cluster::with_volume(NewVolume { vip: Some("192.0.2.9".into()), ..NewVolume::default() });
-    let before = crate::effective::written(&cluster.state);
+    let before = crate::scheduler::effective::written(&cluster.state);
     for (command, is_allowed) in [
         ("resource delete data-ip", true),
         ("resource disable data", true),

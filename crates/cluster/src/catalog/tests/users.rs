@@ -1,7 +1,7 @@
 //! Tests of the client records, and of the users that undo a delete or a rollback.
 
 use super::*;
-use crate::score::Score;
+use crate::configuration::score::Score;
 use crate::status::FailureCount;
 
 fn client(host: &str, name: Option<&str>) -> VolumeClient {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::step::{ImportStep, OperationDefinition, Pairs, pair};
-use crate::agent::{AgentMetadata, AgentName};
-use crate::commands::option_value::OptionValue;
+use crate::agents::{AgentMetadata, AgentName};
+use crate::configuration::option_value::OptionValue;
 
 /// Agents that only Pacemaker provides. They are recognized where they are not installed.
 const PACEMAKER_AGENTS: [&str; 12] = [

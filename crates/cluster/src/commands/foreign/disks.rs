@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::draft::{all, children, constraints, for_each_primitive, root, unused_name};
 use super::agents::DRBD_AGENTS;
 use super::builder::{Builder, LocatedStep};
 use super::step::{ImportStep, command, identifier};
+use crate::configuration::score::Score;
+use crate::configuration::tree::{all, children, constraints, for_each_primitive, root, unused_name};
 use crate::configuration::{Configuration, OrderedAction, Primitive, Role, Service, ServiceKind};
-use crate::effective::volumes;
-use crate::score::Score;
+use crate::scheduler::effective::volumes;
 
 /// Agents that may reach a DRBD device without naming it: by volume group, label or configuration file.
 const STORAGE_AGENTS: [&str; 9] =

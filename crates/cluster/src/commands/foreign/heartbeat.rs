@@ -3,7 +3,7 @@
 use super::step::{
     ImportStep, ImportSteps, Pairs, ResourceDefinition, SourceTool, Words, at, command, identifier, no_equivalent, pair,
 };
-use crate::commands::option_value::is_name;
+use crate::configuration::option_value::is_name;
 
 /// Heartbeat's scripts, the agents that replace them, and the parameters that their arguments become.
 const SCRIPTS: [(&str, &str, &[&str]); 5] = [

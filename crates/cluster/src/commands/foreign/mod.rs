@@ -35,10 +35,10 @@ mod xml;
 
 use std::collections::BTreeSet;
 
-use super::draft::for_each_primitive;
 use super::{hazards, render};
-use crate::agent::AgentMetadata;
+use crate::agents::AgentMetadata;
 use crate::configuration::Configuration;
+use crate::configuration::tree::for_each_primitive;
 use agents::InstalledAgents;
 use builder::{Builder, LocatedStep};
 use step::{ImportStep, ImportSteps, command};

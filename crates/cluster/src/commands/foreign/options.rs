@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use super::super::create::{self, Timeouts};
-use super::super::options::{META, PROPERTIES, find};
 use super::step::{ImportStep, OperationDefinition, Pairs, command, joined, no_equivalent, pair, words};
 use crate::cib::renamed::old_name;
-use crate::cib::values::boolean;
 use crate::commands::arguments::ArgumentCursor;
-use crate::commands::option_value::OptionValue;
 use crate::configuration::Meta;
+use crate::configuration::option_value::OptionValue;
+use crate::configuration::options::{META, PROPERTIES, find};
+use crate::configuration::values::boolean;
 
 /// Properties that Pacemaker maintains itself, or that tune parts of Pacemaker that shimai does not have.
 const INTERNAL_PROPERTIES: [&str; 29] = [

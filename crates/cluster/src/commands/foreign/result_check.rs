@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use super::agents::InstalledAgents;
 use super::builder::Builder;
 use super::step::ImportStep;
-use crate::agent::catalogue::Description;
-use crate::agent::{AgentClass, AgentName, native};
-use crate::commands::draft::all;
-use crate::commands::{ConfigurationChange, review};
+use crate::agents::{AgentClass, AgentName, native};
+use crate::commands::catalogue::Description;
+use crate::commands::{ConfigurationChange, limits, review};
+use crate::configuration::tree::all;
 use crate::configuration::{Configuration, Primitive, ServiceKind};
 use crate::fencing::device::FenceDevice;
-use crate::limits;
 
 /// The agents of DLM, and of the daemons that use it.
 const LOCK_MANAGER_AGENTS: [&str; 6] = ["controld", "o2cb", "lvmlockd", "clvm", "clvmd", "cmirrord"];

@@ -9,8 +9,8 @@ use super::step::{
     command, identifier, joined, membership, pair,
 };
 use crate::cib::Element;
-use crate::cib::values::boolean;
-use crate::commands::option_value::quoted;
+use crate::configuration::option_value::quoted;
+use crate::configuration::values::boolean;
 
 const MOUNT: ParameterRenames =
     &[("device", "device"), ("mountpoint", "directory"), ("fstype", "fstype"), ("options", "options")];

@@ -282,7 +282,7 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     use super::*;
-    use crate::commands::option_value::quoted;
+    use crate::configuration::option_value::quoted;
 
     fn arguments(line: &str) -> Result<Words, String> {
         let variables = Variables::from([("A".into(), "x y".into())]);

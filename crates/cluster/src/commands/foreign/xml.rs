@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::step::{ImportStep, ImportSteps};
 use super::{cib, rgmanager};
 use crate::cib::Element;
-use crate::commands::option_value::is_name;
+use crate::configuration::option_value::is_name;
 
 /// The sections of a CIB's configuration, each with the elements that it holds.
 const SECTIONS: [(&str, &[&str]); 8] = [

@@ -6,6 +6,7 @@ pub(super) mod round_trip;
 use super::table::SAMPLE;
 use super::*;
 use crate::configuration::Role;
+use crate::configuration::tree;
 
 fn sample() -> Configuration {
     load(&Configuration::default(), SAMPLE).unwrap().configuration
@@ -423,7 +424,7 @@ fn errors_name_the_argument_and_the_valid_choices() {
 #[test]
 fn enabling_a_member_enables_its_disabled_group() {
     let off = edit(&sample(), &split_arguments("resource disable shop")).unwrap().configuration;
-    assert_eq!(draft::find(&off.services, "shop").unwrap().meta.target_role, Some(Role::Stopped));
+    assert_eq!(tree::find(&off.services, "shop").unwrap().meta.target_role, Some(Role::Stopped));
     let on = edit(&off, &split_arguments("resource enable files")).unwrap().configuration;
     assert_eq!(on, sample());
 }

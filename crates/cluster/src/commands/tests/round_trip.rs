@@ -7,13 +7,13 @@ use proptest::prelude::*;
 
 use crate::cib::{self, Cib};
 use crate::commands::*;
+use crate::configuration::domain::{Branch, Domain, FailurePolicy, Policy, RecoveryPolicy, RestartLimit};
+use crate::configuration::rule::{DateField, Range, Relation, Rule, ValueKind};
+use crate::configuration::score::Score;
+use crate::configuration::template::Template;
+use crate::configuration::topology::FencingLevel;
 use crate::configuration::*;
-use crate::domain::{Branch, Domain, FailurePolicy, Policy, RecoveryPolicy, RestartLimit};
-use crate::fencing::topology::FencingLevel;
-use crate::rule::{DateField, Range, Relation, Rule, ValueKind};
-use crate::score::Score;
 use crate::status::Timestamp;
-use crate::template::Template;
 
 /// Random numbers that drive the generator's choices. When they run out, the first choice is taken.
 struct Choices(Vec<u32>);
@@ -201,7 +201,7 @@ impl Choices {
             let Service { id, meta, kind } = self.primitive(format!("p{number}"), AGENTS);
             let ServiceKind::Primitive(primitive) = kind else { unreachable!("a primitive was requested") };
             let template = Template { id, meta, primitive };
-            draft::for_each_primitive(&mut configuration.services, &mut |own| {
+            tree::for_each_primitive(&mut configuration.services, &mut |own| {
                 let inherited = template.beyond(own).operations;
                 let clashes = |it: &Operation| {
                     inherited.iter().any(|other| (&it.name, it.interval) == (&other.name, other.interval))
@@ -215,7 +215,7 @@ impl Choices {
     }
 
     fn constraints(&mut self, configuration: &mut Configuration) {
-        let all = draft::all(&configuration.services);
+        let all = tree::all(&configuration.services);
         let names: Vec<String> = all.iter().map(|service| service.id.clone()).collect();
         if names.is_empty() {
             return;
@@ -302,8 +302,7 @@ impl Choices {
             configuration.meta_rules.push(MetaRule { service, rule: self.rules(1), meta });
         }
         let is_primitive = |it: &&Service| matches!(it.kind, ServiceKind::Primitive(_));
-        if let Some(service) =
-            draft::all(&configuration.services).into_iter().find(is_primitive).filter(|_| self.flip())
+        if let Some(service) = tree::all(&configuration.services).into_iter().find(is_primitive).filter(|_| self.flip())
         {
             let parameters = BTreeMap::from([("ip".to_owned(), "a b".to_owned())]);
             let rule = ParameterRule { service: service.id.clone(), rule: self.rules(1), parameters };
@@ -395,7 +394,7 @@ impl std::fmt::Debug for Choices {
 fn random_command(choices: &mut Choices, configuration: &Configuration) -> Vec<String> {
     let spec = &COMMANDS[choices.below(COMMANDS.len())];
     let mut arguments: Vec<String> = spec.path.split(' ').map(str::to_owned).collect();
-    let mut names: Vec<String> = draft::names(configuration).into_iter().map(str::to_owned).collect();
+    let mut names: Vec<String> = tree::names(configuration).into_iter().map(str::to_owned).collect();
     names.extend(configuration.nodes.iter().map(|node| node.name.clone()));
     let others = "new then with prefers avoids op monitor meta clone promotable Promoted restart relocate INFINITY 5 ordered when --group set setoptions rule ( ) and or pingd lt defined sequential=false score=5 \
                   --before --after --force --all interval=10s role=Promoted target-role=Stopped is-managed=false clone-max=2 id=x \

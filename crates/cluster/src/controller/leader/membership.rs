@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use crate::commands::service_control;
 use crate::controller::{Controller, LogLevel};
-use crate::history::Report;
+use crate::scheduler::effective;
 use crate::state::MemberKind;
-use crate::{domain, effective};
+use crate::state::history::Report;
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
@@ -111,9 +112,9 @@ impl Controller {
         let written = effective::written(&self.state);
         let is_active = |name: &String| self.state.status.nodes.get(name).is_some_and(|node| node.is_member);
         let is_first = matches!(report, Report::Joined { node, .. } if !self.state.members.keys().any(|it| it != node && is_active(it)));
-        let quorum_change = is_first.then(|| domain::on_new_quorum(&written)).flatten();
+        let quorum_change = is_first.then(|| service_control::on_new_quorum(&written)).flatten();
         let begun = quorum_change.as_ref().map_or(&written, |change| &change.configuration);
-        if let Some(change) = domain::on_node_change(begun).or(quorum_change) {
+        if let Some(change) = service_control::on_node_change(begun).or(quorum_change) {
             self.configure(change);
         }
     }

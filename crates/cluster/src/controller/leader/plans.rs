@@ -13,16 +13,15 @@ use std::time::Duration;
 use super::promotions::PendingPromotion;
 use super::{LeaderState, RECHECK_INTERVAL};
 use crate::controller::planning::{ComputedPlan, PlanRequest, Planning};
-use crate::controller::{Action, Controller, LogLevel};
+use crate::controller::{Action, Controller, LeaderActivity, LogLevel};
 use crate::execution::in_flight::InFlight;
+use crate::execution::start_retry::{FailedStart, RetryTimers};
 use crate::execution::transition::TransitionEnd;
 use crate::execution::{InFlightQuery, NodeRequest, OperationKey, Transition, transition};
 use crate::fencing::unfencing;
-use crate::history::Report;
-use crate::plan::{Plan, Task};
-use crate::report::overview::LeaderActivity;
-use crate::start_retry::{FailedStart, RetryTimers};
 use crate::state::Entry;
+use crate::state::history::Report;
+use crate::status::plan::{Plan, Task};
 use shimai_model::time::Instant;
 
 /// The maximum number of status lines shown for a transition.

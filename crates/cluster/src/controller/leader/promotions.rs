@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use crate::catalog::is_online;
 use crate::controller::{Action, Controller, LogLevel};
-use crate::effective;
 use crate::execution::{NodeOperation, NodeRequest, transition};
 use crate::grants::{LeaderAction, LeaderEvent};
-use crate::history::Report;
+use crate::scheduler::effective;
+use crate::state::history::Report;
 use shimai_model::time::Instant;
 
 /// The timeout for a grant. It covers another holder's lease and a few elections.

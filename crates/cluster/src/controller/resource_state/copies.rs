@@ -13,9 +13,10 @@ use crate::catalog::is_online;
 use crate::controller::orders::WaitingCall;
 use crate::controller::volumes::HandshakeData;
 use crate::controller::{Action, Controller, LogLevel};
-use crate::effective::copies::has_ready_successor;
-use crate::effective::diskless_attribute;
-use crate::grants::{CopyTracker, HandOver, HolderEvent, Reach, TrackerAction, TrackerInput};
+use crate::grants::{CopyTracker, HandOver, HolderEvent, TrackerAction, TrackerInput};
+use crate::scheduler::effective::copies::has_ready_successor;
+use crate::scheduler::effective::diskless_attribute;
+use crate::state::grants::reach::Reach;
 use shimai_model::copies::{CopyReport, DiskFitness, GrantView};
 use shimai_model::time::{Instant, earlier};
 

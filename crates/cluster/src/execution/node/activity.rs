@@ -11,9 +11,9 @@
 
 use std::time::Duration;
 
-use crate::agent::result::{describe_code, is_expected};
-use crate::agent::{AgentCall, AgentResult};
-use crate::misconfiguration::{SHELL_CANNOT_RUN, is_rejection};
+use crate::agents::result::{describe_code, is_expected};
+use crate::agents::{AgentCall, AgentResult};
+use crate::scheduler::misconfiguration::{SHELL_CANNOT_RUN, is_rejection};
 use crate::status::code;
 
 /// A stop that exceeds a shorter timeout than this says nothing about the health of its node.

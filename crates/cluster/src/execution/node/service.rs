@@ -6,13 +6,13 @@ use std::time::Duration;
 use super::super::{ManagementMode, OperationId, OperationKey, ResultContext};
 use super::activity::Activity;
 use super::{Action, NodeContext, Pause, is_allowed, key};
-use crate::agent::result::is_expected;
-use crate::agent::{AgentCall, AgentResult};
-use crate::digest;
+use crate::agents::result::is_expected;
+use crate::agents::{AgentCall, AgentResult};
+use crate::configuration::digest;
 use crate::execution::in_flight::InFlight;
-use crate::history::Report;
+use crate::scheduler::volume_users::is_mount_or_disk;
+use crate::state::history::Report;
 use crate::status::{OperationRecord, ParameterDigests, code};
-use crate::volume_users::is_mount_or_disk;
 use shimai_model::time::Instant;
 
 /// How long to wait for a call beyond its timeout. The agent runner kills it at the timeout, which takes a moment.

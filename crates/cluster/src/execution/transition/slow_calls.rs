@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use super::{StepState, Transition, TransitionStep};
-use crate::agent::AgentCall;
+use crate::agents::AgentCall;
 use crate::execution::requests::StepRequest;
 use crate::execution::{InFlightQuery, NodeOperation};
-use crate::plan::Task;
+use crate::status::plan::Task;
 use shimai_model::time::Instant;
 
 /// The age from which a call is slow. Waiting for a faster one costs less than another plan.

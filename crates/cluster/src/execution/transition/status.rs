@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::{AbortReason, StepDescription};
-use crate::agent::result;
+use crate::agents::result;
 
 /// The progress of a transition, for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

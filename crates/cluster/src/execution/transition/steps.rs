@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::stop_order::stop_order;
-use crate::agent::notification::{NotifyPhase, action_name};
+use crate::agents::notification::{NotifyPhase, action_name};
 use crate::execution::requests::{RequestBuilder, StepRequest};
-use crate::plan::{Action, Plan, Task};
 use crate::state::ClusterState;
+use crate::status::plan::{Action, Plan, Task};
 
 /// Describes a step: a plan action, or a clone notification about one.
 #[derive(Clone, Debug, PartialEq, Eq)]

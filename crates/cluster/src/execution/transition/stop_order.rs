@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::dependencies::{Dependencies, ResourceIndex};
-use crate::plan::{Plan, Task};
+use crate::configuration::dependencies::{Dependencies, ResourceIndex};
+use crate::scheduler::{effective, volume_users};
 use crate::state::ClusterState;
-use crate::{effective, volume_users};
+use crate::status::plan::{Plan, Task};
 
 /// Pairs of lists of indexes into the plan's actions: each of the first list must end before any of the second begins.
 pub(super) fn stop_order(plan: &Plan, state: &ClusterState) -> Vec<(Vec<usize>, Vec<usize>)> {

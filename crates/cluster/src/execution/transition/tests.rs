@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::configuration::{Configuration, Meta, Node, Operation, Primitive, Role, Service, ServiceKind};
-use crate::plan::{self, Assignment, Placement};
 use crate::state::{Entry, Incarnation, Revision};
 use crate::status::Timestamp;
+use crate::status::plan::{self, Assignment, Placement};
 
 const LEADER: LeaderId = LeaderId { term: 3, member: 1 };
 
@@ -274,7 +274,7 @@ fn a_volume_changes_its_role_by_its_grant() {
 #[test]
 fn deleted_service_is_stopped_with_its_templates_settings() {
     let text = "resource template create t Dummy fake=1 op stop timeout=90s\nresource create x @t";
-    let mut state = crate::effective::tests::state(text);
+    let mut state = crate::scheduler::effective::tests::state(text);
     let revision = Revision { configuration: Configuration::default(), ..(*state.revisions[0]).clone() };
     state.apply(LEADER, &Entry::Configure { from: state.revision(), revision }).unwrap();
     let plan = Plan { actions: vec![action("x", Task::Stop, "a")], ..Plan::default() };

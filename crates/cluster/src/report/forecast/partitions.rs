@@ -2,8 +2,8 @@
 
 use super::SimulatedFailures;
 use crate::catalog::is_online;
+use crate::grants::quorum::VoterSet;
 use crate::grants::{FailoverMethod, goes_first};
-use crate::quorum::VoterSet;
 use crate::state::ClusterState;
 
 /// The partitions that result from the simulated failures.

@@ -6,12 +6,12 @@ use super::SimulatedFailures;
 use super::partitions::Partitions;
 use super::volume::{self, Instances, VolumeOutcome};
 use crate::configuration::{Configuration, Role};
-use crate::effective::{self, OUT_OF_SYNC_SCORE};
 use crate::fencing::coverage::has_device_for;
-use crate::plan::{Assignment, Plan, Task};
-use crate::quorum::VoterSet;
-use crate::schedule;
+use crate::grants::quorum::VoterSet;
+use crate::scheduler::effective::{self, OUT_OF_SYNC_SCORE};
+use crate::scheduler::schedule;
 use crate::state::ClusterState;
+use crate::status::plan::{Assignment, Plan, Task};
 use crate::status::{JoinState, Status, Timestamp};
 
 /// The scheduler's inputs, which all predictions for one state share.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use super::SimulatedFailures;
 use super::prediction::Predictor;
 use crate::configuration::Configuration;
-use crate::effective;
-use crate::quorum::{LossImpact, VoterSet};
+use crate::grants::quorum::{LossImpact, VoterSet};
 use crate::report::name_list;
+use crate::scheduler::effective;
 use crate::state::{ClusterState, MemberKind};
 use crate::status::Timestamp;
 

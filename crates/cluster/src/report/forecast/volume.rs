@@ -3,8 +3,8 @@
 use super::partitions::Partitions;
 use crate::configuration::Role;
 use crate::grants::{CopyRecord, Record};
-use crate::plan::Assignment;
 use crate::state::ClusterState;
+use crate::status::plan::Assignment;
 
 /// Where the plan runs a volume in the partition that continues.
 #[derive(Default)]

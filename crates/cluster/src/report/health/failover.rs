@@ -2,9 +2,9 @@
 
 use super::{HealthWarning, Relation, warning};
 use crate::configuration::Configuration;
-use crate::effective;
 use crate::fencing::coverage::has_device_for;
 use crate::report::forecast::LossRisk;
+use crate::scheduler::effective;
 use crate::state::ClusterState;
 
 /// Warnings about settings that turn failover off, and about the volumes and their services that `risks` endanger.

@@ -3,7 +3,7 @@
 //! `OK` means that every volume is served now, and would still be after the loss of any one member.
 //!
 //! The inputs are the replicated state and which members are reachable, so the members of one partition compute the same
-//! list. An arbiter, which has no disks, learns about storage from the nodes' [reports](crate::storage).
+//! list. An arbiter, which has no disks, learns about storage from the nodes' [reports](crate::state::storage).
 
 mod causes;
 mod failover;
@@ -21,14 +21,12 @@ pub use self::failover::of_failover;
 pub use self::schedules::of_schedules;
 use super::overview::Overview;
 use crate::catalog::{PoolUsage, is_online};
-use crate::commands::draft;
-use crate::configuration::{Configuration, Role};
+use crate::configuration::{Configuration, Role, tree};
 use crate::grants::{CopyRecord, Record};
-use crate::plan::Reason;
-use crate::state::ClusterState;
-use crate::storage;
-use crate::storage::{StorageCondition, StorageProblem};
-use crate::{differences, effective};
+use crate::scheduler::effective;
+use crate::state::storage::{StorageCondition, StorageProblem};
+use crate::state::{ClusterState, differences, storage};
+use crate::status::plan::Reason;
 
 /// The usage from which a thin pool causes a warning. It takes no new disks from 95%.
 const THIN_POOL_WARNING_PERCENT: u8 = 80;
@@ -390,7 +388,7 @@ fn of_grant(
     };
     let mut found = Vec::new();
     let is_active = |node: &&String| state.status.nodes.get(*node).is_some_and(|known| known.is_member);
-    let outermost = draft::root(&configuration.services, service).map_or(service, |root| &root.id);
+    let outermost = tree::root(&configuration.services, service).map_or(service, |root| &root.id);
     let is_demoted =
         [service, outermost].map(|id| effective::target_role(configuration, id)).contains(&Some(Role::Unpromoted));
     if !is_demoted && record.holder.as_ref().map(|holder| &holder.node).filter(is_active).is_none() {

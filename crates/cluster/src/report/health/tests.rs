@@ -1,10 +1,10 @@
 //! States of a cluster and their warnings.
 
 use super::*;
-use crate::history::Report;
 use crate::report::status_text::{StatusHeader, render_sections};
 use crate::sample::Sample;
-use crate::storage::StorageReport;
+use crate::state::history::Report;
+use crate::state::storage::StorageReport;
 
 fn health(sample: &Sample) -> Health {
     let storage = of_storage(&sample.state, &effective::configuration(&sample.state), &|_, _| None);

@@ -1,10 +1,10 @@
 //! Applies the steps that add constraints, and those that remove anything.
 
-use super::super::super::draft::{children, constraints, find};
 use super::super::step::{ImportStep, Removal, SourceTool, Words, words};
 use super::Builder;
+use crate::configuration::pattern::Pattern;
+use crate::configuration::tree::{children, constraints, find};
 use crate::configuration::{Configuration, ServiceKind};
-use crate::fencing::pattern::Pattern;
 
 /// The most constraints that one constraint on tags, templates or a pattern may expand to.
 const EXPANSIONS_MAX: usize = 1000;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::super::super::create::{self, Timeouts};
-use super::super::super::draft::{Draft, children, find, find_mut, parent, root};
+use super::super::super::draft::Draft;
 use super::super::super::{SECRET_MASK, table};
 use super::super::agents::{PCS_MONITOR_INTERVAL, replace_plugin};
 use super::super::options;
@@ -12,6 +12,7 @@ use super::super::step::{
 };
 use super::Builder;
 use crate::commands::arguments::{Argument, ArgumentCursor};
+use crate::configuration::tree::{children, find, find_mut, parent, root};
 use crate::configuration::{self, Configuration, Meta, Primitive, Service, ServiceKind};
 use crate::fencing::device::PROVIDES;
 
@@ -263,8 +264,9 @@ impl Builder<'_> {
             }
             _ => "ocf:".into(),
         };
-        let is_unique =
-            |it: &(String, String)| it.0 == "globally-unique" && crate::cib::values::boolean(&it.1) == Some(true);
+        let is_unique = |it: &(String, String)| {
+            it.0 == "globally-unique" && crate::configuration::values::boolean(&it.1) == Some(true)
+        };
         if meta.iter().any(is_unique) && ADDRESS_AGENTS.contains(&agent.as_str()) {
             return Err(no_equivalent(&format!("clone {inner} globally-unique=true")));
         }

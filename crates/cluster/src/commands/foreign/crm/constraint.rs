@@ -1,9 +1,9 @@
 //! crmsh's constraints, with their rules and resource sets.
 
 use super::super::step::{ImportStep, SourceTool, Words, no_equivalent, owned, unsupported, words};
-use crate::cib::rules::FIELDS;
-use crate::cib::values::role;
-use crate::score::Score;
+use crate::configuration::rule_text::FIELDS;
+use crate::configuration::score::Score;
+use crate::configuration::values::role;
 
 /// Normalizes a score such as `inf:` or `mandatory`. Any other word stays, without its colon.
 pub(in crate::commands::foreign) fn score(word: &str) -> String {

@@ -10,8 +10,8 @@ use super::step::{
     words,
 };
 use super::{lines, options, shell};
-use crate::commands::option_value::is_name;
-use crate::score::Score;
+use crate::configuration::option_value::is_name;
+use crate::configuration::score::Score;
 pub(super) use constraint::score;
 
 const LEVELS: [&str; 14] = [

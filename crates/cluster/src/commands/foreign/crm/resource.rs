@@ -1,6 +1,5 @@
 //! crmsh's definitions of resources, nodes and defaults, and the commands of its `resource` level.
 
-use super::super::super::options::{META, find};
 use super::super::options;
 use super::super::step::{
     ImportStep, OperationDefinition, Pairs, ResourceDefinition, SourceTool, Words, command, joined, no_equivalent,
@@ -8,6 +7,7 @@ use super::super::step::{
 };
 use super::constraint::condition;
 use super::pin;
+use crate::configuration::options::{META, find};
 
 const SECTIONS: [&str; 8] = ["params", "meta", "utilization", "attributes", "op", "operations", "op_params", "op_meta"];
 

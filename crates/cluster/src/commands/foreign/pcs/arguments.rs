@@ -96,7 +96,7 @@ impl<'a> PcsArguments<'a> {
     pub(super) fn parse(all: &[&'a str]) -> Self {
         let (mut words, mut options, mut rest) = (Vec::new(), Vec::new(), all.iter().copied());
         while let Some(word) = rest.next() {
-            let is_score = word.trim_start_matches('-').parse::<crate::score::Score>().is_ok();
+            let is_score = word.trim_start_matches('-').parse::<crate::configuration::score::Score>().is_ok();
             let (name, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
             // pcs accepts any unique prefix of a long option.
             let mut longer =

@@ -4,7 +4,7 @@ use super::super::crm::score;
 use super::super::step::{ImportStep, Removal, SourceTool, Words, no_equivalent, unsupported, words};
 use super::QUERIES;
 use super::arguments::PcsArguments;
-use crate::cib::values::role;
+use crate::configuration::values::role;
 
 pub(super) fn steps(all: &[&str], arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, String> {
     let origin = SourceTool::Pcs;
@@ -78,7 +78,7 @@ fn rule(resource: &str, rest: &[&str]) -> Words {
         // `id` names the rule, and `constraint-id` the constraint.
         ("id", _) => None,
         ("constraint-id", id) => Some(format!("id={id}")),
-        ("score", score_text) if score(score_text).parse::<crate::score::Score>().is_ok() => {
+        ("score", score_text) if score(score_text).parse::<crate::configuration::score::Score>().is_ok() => {
             Some(format!("score={}", score(score_text)))
         }
         // pcs 0.9 takes any other score for the attribute `pingd`.
@@ -103,7 +103,7 @@ fn colocation(rest: &[&str]) -> Words {
         Some(at) => (&rest[..at], &rest[at + 1..]),
         None => rest.split_at(rest.len().min(1)),
     };
-    let is_value = |word: &str| word.contains('=') || score(word).parse::<crate::score::Score>().is_ok();
+    let is_value = |word: &str| word.contains('=') || score(word).parse::<crate::configuration::score::Score>().is_ok();
     let (primary, values) =
         primary.split_at(primary.iter().skip(1).take_while(|word| !is_value(word)).count() + primary.len().min(1));
     let side = |side: &[&str]| match *side {

@@ -1,0 +1,179 @@
+//! Retries the failed start of a volume, or of its `mount` or `disk`, by clearing the failure after a growing delay.
+//!
+//! Pacemaker bans a resource from the node until an operator cleans up. For storage the cause is often gone by itself: a
+//! pool was mounted late, or a port was still in use. Nothing is stored, so this applies to the volumes of every release.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::management_modes;
+use crate::catalog;
+use crate::configuration::relations::Relations;
+use crate::configuration::{Configuration, Meta, Role, ServiceKind, tree};
+use crate::scheduler::{effective, schedule, volume_users};
+use crate::state::ClusterState;
+use crate::state::history::{self, Report};
+use crate::status::plan::{Plan, Task};
+use crate::status::{OperationRecord, Status, Timestamp, code};
+use shimai_model::time::Instant;
+
+/// The delay before the first retry. It doubles with each one.
+const DELAY_MIN: Duration = Duration::from_secs(5);
+
+/// The longest delay. Each failed attempt adds timeline events and sends alerts.
+const DELAY_MAX: Duration = Duration::from_secs(120);
+
+/// A service whose start has failed on a node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FailedStart {
+    pub(crate) service: String,
+    pub(crate) node: String,
+}
+
+impl FailedStart {
+    /// The report that lets the scheduler start the service on that node again.
+    pub(crate) fn clearance(&self) -> Report {
+        Report::Forgiven { node: self.node.clone(), service: self.service.clone() }
+    }
+}
+
+/// The leader's timers for failed starts.
+#[derive(Debug, Default)]
+pub(crate) struct RetryTimers {
+    /// Since when each recorded failure has waited.
+    waiting_since: BTreeMap<FailedStart, Instant>,
+    /// The delays that have grown. They outlast the cleared failure.
+    delays: BTreeMap<FailedStart, Duration>,
+    /// The revision and the catalog's placement version for which the delays have grown.
+    versions: (u64, u64),
+}
+
+impl RetryTimers {
+    /// Starts the timers of new failures, and returns the failures whose delay is over.
+    pub(crate) fn due(&mut self, now: Instant, state: &ClusterState) -> Vec<FailedStart> {
+        let versions = (state.revision(), state.catalog().placement_version);
+        if std::mem::replace(&mut self.versions, versions) != versions {
+            // A rollback or another change may have removed the cause.
+            self.delays.clear();
+        }
+        let before = std::mem::take(&mut self.waiting_since);
+        for (node, status) in state.status.nodes.iter().filter(|(_, status)| status.is_member) {
+            for failure in status.failures.iter().filter(|failure| failure.operation == "start") {
+                let failed = FailedStart { service: failure.service.clone(), node: node.clone() };
+                let since = before.get(&failed).copied().unwrap_or(now);
+                self.waiting_since.insert(failed, since);
+            }
+        }
+        let due = self.waiting_since.iter().filter(|(failed, since)| now.since(**since) >= self.delay(failed));
+        due.map(|(failed, _)| failed.clone()).collect()
+    }
+
+    fn delay(&self, failed: &FailedStart) -> Duration {
+        self.delays.get(failed).copied().unwrap_or(DELAY_MIN)
+    }
+
+    /// Begins the next, longer delay of a failure that was due.
+    pub(crate) fn back_off(&mut self, failed: &FailedStart) {
+        self.waiting_since.remove(failed);
+        self.delays.insert(failed.clone(), (self.delay(failed) * 2).min(DELAY_MAX));
+    }
+
+    /// Resets the delays when a service has started on any node, or when a promotion may have made a retry possible.
+    pub(crate) fn on_result(&mut self, service: &str, record: &OperationRecord) {
+        match record.operation.as_str() {
+            _ if history::is_failure(record) => {}
+            "start" => self.delays.retain(|failed, _| failed.service != service),
+            "promote" => self.delays.clear(),
+            _ => {}
+        }
+    }
+}
+
+/// Whether failed starts of this service are retried. `configuration` is compiled.
+pub(crate) fn is_retried(configuration: &Configuration, service: &str) -> bool {
+    let is_storage = effective::granted_volumes(configuration).contains_key(service)
+        || used_volume(configuration, service).is_some();
+    is_storage && !has_failure_policy(configuration, service)
+}
+
+/// The resource of the volume with grants that this service mounts or attaches.
+fn used_volume(configuration: &Configuration, service: &str) -> Option<String> {
+    let used = volume_users::uses(configuration).into_iter().find(|it| it.user == service)?;
+    effective::granted_volumes(configuration).into_values().find(|resource| *resource == used.resource)
+}
+
+/// Whether the operator has configured what follows a failed start of this service.
+fn has_failure_policy(configuration: &Configuration, service: &str) -> bool {
+    let services = &configuration.services;
+    let sets_policy = |meta: &Meta| meta.failure_timeout.is_some() || meta.migration_threshold.is_some();
+    let has_rule = |id: Option<&str>| {
+        configuration.meta_rules.iter().any(|rule| rule.service.as_deref() == id && sets_policy(&rule.meta))
+    };
+    let mut enclosing = std::iter::successors(tree::find(services, service), |it| tree::parent(services, &it.id));
+    let has_own = enclosing.any(|it| {
+        let has_on_fail = matches!(&it.kind, ServiceKind::Primitive(primitive)
+            if primitive.operations.iter().any(|it| it.name == "start" && it.on_fail.is_some()));
+        has_on_fail || sets_policy(&configuration.meta_of(it)) || has_rule(Some(it.id.as_str()))
+    });
+    has_own
+        || sets_policy(&configuration.defaults)
+        || has_rule(None)
+        || configuration.operation_defaults.on_fail.is_some()
+        || !configuration.options.is_start_failure_fatal
+}
+
+/// The input and the result of a scheduler run, from which the retries are chosen.
+pub(crate) struct RetryCheck<'a> {
+    pub(crate) state: &'a ClusterState,
+    pub(crate) configuration: &'a Configuration,
+    pub(crate) status: &'a Status,
+    pub(crate) plan: &'a Plan,
+    pub(crate) date: Timestamp,
+}
+
+impl RetryCheck<'_> {
+    /// Returns those of the `due` failures that can be cleared. The retry of a mount must not stop or demote a related resource.
+    /// A copy is retried in any case, because the volume needs it.
+    pub(crate) fn select(&self, due: &[FailedStart]) -> Vec<FailedStart> {
+        let mut selected: Vec<FailedStart> = due.iter().filter(|failed| self.may_retry(failed)).cloned().collect();
+        let is_copy = |failed: &FailedStart| used_volume(self.configuration, &failed.service).is_none();
+        if selected.iter().all(is_copy) {
+            return selected;
+        }
+        let mut status = self.status.clone();
+        for failed in &selected {
+            history::apply(&mut status, None, &failed.clearance());
+        }
+        let mut interruptions = schedule(self.configuration, &status, self.date).actions;
+        interruptions.retain(|action| matches!(action.task, Task::Stop | Task::Demote));
+        let relations = Relations::default().with_all_constraints(self.configuration);
+        selected.retain(|failed| {
+            let related = relations.related_to(&failed.service);
+            is_copy(failed) || !interruptions.iter().any(|action| related.contains(&action.service))
+        });
+        selected
+    }
+
+    fn may_retry(&self, FailedStart { service, node }: &FailedStart) -> bool {
+        let history = self.status.nodes.get(node).and_then(|status| status.history.get(service));
+        let last = history.and_then(|records| records.iter().rfind(|it| it.interval.is_zero()));
+        let has_stopped = last.is_some_and(|it| it.operation == "stop" && !history::is_failure(it));
+        let is_misconfigured = history.into_iter().flatten().any(|it| it.code == code::NOT_CONFIGURED);
+        has_stopped
+            && !is_misconfigured
+            && is_retried(self.configuration, service)
+            && effective::disabled(self.configuration, service).is_none()
+            && !management_modes(self.configuration, self.status, node).contains_key(service)
+            && !self.would_move_role(service, node)
+    }
+
+    /// A mount that fails on every node is retried only on the Primary, or each attempt would move that role.
+    fn would_move_role(&self, service: &str, node: &str) -> bool {
+        let is_running = self.plan.fates.iter().any(|it| it.service == service && it.before.role != Role::Stopped);
+        let primary = used_volume(self.configuration, service).and_then(|volume| catalog::holder(self.state, &volume));
+        !is_running && primary.is_some_and(|primary| primary != node)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,59 @@
+//! Explains the placement of a service, and warns about a move to a copy that differs.
+
+use super::remedy::remedy;
+use crate::configuration::{Configuration, Role};
+use crate::scheduler::{self, effective, schedule};
+use crate::state::differences::{VerifyDifferences, reported_differences};
+use crate::status::plan::{Assignment, Placement, Plan};
+use crate::status::{Status, Timestamp};
+
+/// Explains why a service runs where it does, or is stopped; `None` if there is no such service.
+#[must_use]
+pub fn why(configuration: &Configuration, status: &Status, now: Timestamp, service: &str) -> Option<String> {
+    why_as_written((configuration, configuration), status, now, service)
+}
+
+/// As [`why`], given the configuration both as it was written and in its effective form. The advice then names only what
+/// commands can change, and no constraint that the cluster has derived.
+#[must_use]
+pub fn why_as_written(
+    (written, configuration): (&Configuration, &Configuration),
+    status: &Status,
+    now: Timestamp,
+    service: &str,
+) -> Option<String> {
+    let orphans = scheduler::orphans(configuration, status);
+    let explanation = scheduler::Scheduler::new(configuration, &orphans, status, now).explain_placement(service)?;
+    let plan = schedule(configuration, status, now);
+    let parts = effective::primitives(configuration, service);
+    let placements = plan.fates.iter().filter(|placement| parts.contains(&placement.service));
+    let mut lines = Vec::new();
+    for Placement { service, before, after, reason } in placements {
+        let next = if before == after { String::new() } else { format!(" -> {after}") };
+        let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        lines.push(format!("{service}: {before}{next}{reason}"));
+    }
+    if lines.is_empty() {
+        lines.push(format!("{service}: Stopped"));
+    }
+    lines.push(explanation);
+    let remedy = parts.iter().find_map(|part| remedy((written, configuration), status, now, &plan, part));
+    lines.extend(remedy.map(|command| format!("  next: {command}")));
+    Some(lines.join("\n"))
+}
+
+/// Why a plan should not be carried out unless forced: it moves a volume's Primary to a copy that differs.
+#[must_use]
+pub fn move_warning(configuration: &Configuration, status: &Status, plan: &Plan) -> Option<String> {
+    effective::volumes(configuration).into_iter().find_map(|(service, resource)| {
+        let kib = reported_differences(status, &resource).map(VerifyDifferences::kib).max()?;
+        let placements = || plan.fates.iter().filter(|placement| placement.service.split(':').next() == Some(&service));
+        let promoted = |place: &Assignment| place.nodes.first().filter(|_| place.role == Role::Promoted).cloned();
+        let from = placements().find_map(|placement| promoted(&placement.before))?;
+        let to = placements().find_map(|placement| promoted(&placement.after)).filter(|to| *to != from)?;
+        Some(format!(
+            "this would move {resource} from {from} to {to}, whose copy differs in {kib} KiB. See `shimai differences \
+             {resource}` and repair it first, or repeat with --force"
+        ))
+    })
+}

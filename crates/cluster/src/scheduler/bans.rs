@@ -1,0 +1,60 @@
+//! Bans each volume of the catalog from the nodes where it must not run.
+//!
+//! The bans are derived for each plan and never stored. So the scheduler stops a volume and its dependents in order when an
+//! operation needs that, and starts them again when the operation has ended.
+
+use std::collections::BTreeMap;
+
+use super::effective;
+use crate::configuration::score::Score;
+use crate::configuration::{Configuration, Location, tree};
+use crate::state::ClusterState;
+use crate::state::catalog::{OperationKind, Volume};
+
+/// Adds the bans to a compiled configuration. `shimai why` prints their ids.
+pub(crate) fn add_bans(configuration: &mut Configuration, state: &ClusterState) {
+    let volumes = &state.catalog().volumes;
+    if volumes.is_empty() {
+        return;
+    }
+    for (service, resource) in effective::volumes(configuration) {
+        let Some((volume, root)) = volumes.get(&resource).zip(tree::root(&configuration.services, &service)) else {
+            continue;
+        };
+        for node in configuration.nodes.iter().map(|node| &node.name) {
+            if let Some(reason) = ban_reason(state, volume, node) {
+                configuration.locations.push(Location::new(
+                    format!("{resource}-{reason}-on-{node}"),
+                    &root.id,
+                    node,
+                    Score::NEVER,
+                ));
+            }
+        }
+    }
+}
+
+fn ban_reason(state: &ClusterState, volume: &Volume, node: &str) -> Option<&'static str> {
+    if volume.host(node).is_none() {
+        return Some("has-no-copy");
+    }
+    match volume.operation.as_ref().filter(|operation| operation.stops_on(node)).map(|operation| &operation.kind) {
+        Some(OperationKind::Rollback { .. }) => Some("is-being-rolled-back"),
+        Some(OperationKind::Delete { .. }) => Some("is-being-deleted"),
+        Some(OperationKind::AddCopy | OperationKind::ReplaceCopy) => Some("restarts-for-a-new-copy"),
+        Some(OperationKind::RemoveCopy) => Some("is-being-removed"),
+        Some(OperationKind::Convert) => Some("is-being-converted"),
+        Some(_) => Some("gets-a-new-disk"),
+        // A start without the disk would fail, and that failure would outlast the replacement of the disk.
+        None => (state.members.get(node)?.number != volume.copies.get(node)?.member).then_some("has-an-unchecked-disk"),
+    }
+}
+
+/// Whether a change of a volume's record can change its bans.
+pub(crate) fn differs(before: Option<&Volume>, after: Option<&Volume>) -> bool {
+    fn allowed(volume: Option<&Volume>) -> BTreeMap<&String, u64> {
+        let copies = volume.into_iter().flat_map(|volume| volume.hosts().filter(|(node, _)| volume.may_run_on(node)));
+        copies.map(|(node, copy)| (node, copy.member)).collect()
+    }
+    allowed(before) != allowed(after)
+}

@@ -1,0 +1,89 @@
+//! The error of commands on the catalog, and the rule for names.
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+/// The longest name. With a disk id it must fit into the name of a logical volume.
+const NAME_BYTES_MAX: usize = 32;
+
+/// The reason why a command on pools, volumes, snapshots or schedules failed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Error, Serialize, Deserialize)]
+#[error("{message}")]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CatalogError {
+    /// What failed, and why.
+    pub message: String,
+    /// The command to suggest, without the program's name.
+    pub next: Option<String>,
+    /// Whether only the operator's input caused the error.
+    pub is_usage: bool,
+    /// Whether the cause is a short task of the cluster itself, so that the command should wait and try again.
+    #[serde(skip)]
+    pub is_transient: bool,
+}
+
+impl CatalogError {
+    /// An error that the state of the cluster caused.
+    #[must_use]
+    pub fn new(message: impl Into<String>) -> Self {
+        Self { message: message.into(), next: None, is_usage: false, is_transient: false }
+    }
+
+    /// An error in the operator's input.
+    #[must_use]
+    pub fn usage(message: impl Into<String>) -> Self {
+        Self { is_usage: true, ..Self::new(message) }
+    }
+
+    /// The refusal of a change of the volume `name` while another command is changing it.
+    pub(crate) fn busy(name: &str, command: &str) -> Self {
+        let message = format!("{name} is busy with `shimai {command}`; try again when that has finished");
+        Self::new(message).next(format!("volume show {name}"))
+    }
+
+    /// Adds the command to suggest, without the program's name.
+    #[must_use]
+    pub fn next(self, command: impl Into<String>) -> Self {
+        Self { next: Some(command.into()), ..self }
+    }
+}
+
+/// Checks the name of a new `what`, such as a `volume`. Names become parts of paths, NBD export names and commands.
+///
+/// # Errors
+/// The name is not allowed.
+pub fn check_name(what: &str, name: &str) -> Result<(), CatalogError> {
+    let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic())
+        && name.len() <= NAME_BYTES_MAX
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'));
+    if name == "all" {
+        return Err(CatalogError::usage(format!(
+            "invalid {what} name \"all\": commands use that word for every resource"
+        )));
+    }
+    if is_valid {
+        return Ok(());
+    }
+    let shown: String = name.chars().take(2 * NAME_BYTES_MAX).collect();
+    Err(CatalogError::usage(format!(
+        "invalid {what} name {shown:?}: use up to {NAME_BYTES_MAX} letters, digits, _ and -, starting with a letter"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_must_be_safe_in_paths_exports_and_commands() {
+        for name in ["a", "Data_1-b", &"x".repeat(32)] {
+            assert_eq!(check_name("volume", name), Ok(()));
+        }
+        for name in
+            ["", "all", "1a", "-a", "_a", "a/b", "../a", "a.b", "a@b", "a b", "a\n", "a\"", "é", &"x".repeat(33)]
+        {
+            assert!(check_name("volume", name).is_err_and(|error| error.is_usage), "{name:?}");
+        }
+    }
+}

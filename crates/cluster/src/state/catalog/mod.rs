@@ -1,0 +1,47 @@
+//! The catalog's records in the cluster log, and how every member applies a change. [`crate::catalog`] decides the changes.
+
+mod error;
+pub(crate) mod transaction;
+mod types;
+
+pub use error::{CatalogError, check_name};
+pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, SAFETY_LEVEL, can_apply};
+pub use types::{
+    Catalog, DEFAULT_POOL, Disk, DiskId, Failure, JobKind, Mount, MountState, Operation, OperationKind, Pool, PoolKind,
+    PoolUsage, Progress, SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotPart, SnapshotState, Source, Stage, StoppedDisk,
+    Tombstone, VOLUMES_MAX, Volume, VolumeClient, VolumeCopy,
+};
+
+use super::ClusterState;
+use shimai_model::copies::CopySet;
+
+/// Whether a node is an active member of the cluster.
+#[must_use]
+pub fn is_online(state: &ClusterState, node: &str) -> bool {
+    state.status.nodes.get(node).is_some_and(|status| status.is_member)
+}
+
+/// The node that holds the grant of a volume, unless its daemon has restarted since it got the grant.
+#[must_use]
+pub fn holder<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a str> {
+    let holder = state.grants.record(volume)?.holder.as_ref()?;
+    (state.start_of(&holder.node) == Some(holder.incarnation)).then_some(holder.node.as_str())
+}
+
+/// Whether the copy of a volume on a node has every acknowledged write.
+#[must_use]
+pub fn is_in_sync(state: &ClusterState, volume: &str, node: &str) -> bool {
+    state.grants.record(volume).is_some_and(|record| record.counted.contains_key(node))
+}
+
+/// The copy set of a multi-copy volume. `None` for a two-copy volume.
+#[must_use]
+pub fn copy_set<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a CopySet> {
+    state.grants.copies(volume).map(|copies| &copies.set)
+}
+
+/// Whether a host of a multi-copy volume is outside the site that should serve.
+#[must_use]
+pub fn is_asynchronous(state: &ClusterState, volume: &str, node: &str) -> bool {
+    copy_set(state, volume).is_some_and(|set| set.site_of(node).is_some_and(|site| site != set.site))
+}

@@ -1,0 +1,144 @@
+//! One change of the catalog as a log entry, and how every member applies it.
+//!
+//! `log_command` encodes the transaction. Applying it is a compare-and-swap without any policy, so a later release can change every
+//! decision without changing the result of an entry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Catalog, DiskId, Pool, Tombstone, Volume};
+use crate::state::log_command::LogCommand;
+use crate::state::storage::StorageEvent;
+use crate::state::voting::VotingChange;
+use crate::state::{ClusterState, Entry, Revision};
+use shimai_model::copies::CopySet;
+
+/// The name of the node attribute that carries a transaction. The attribute is never stored.
+pub const CATALOG_ATTRIBUTE: &str = "#catalog";
+
+/// The version of the catalog's format that this program applies. Release 0.1.0 has level 0.
+pub const CATALOG_LEVEL: u32 = 3;
+
+/// The level that every member needs once the cluster has a multi-copy resource. Any other catalog needs level 1.
+pub const COPIES_LEVEL: u32 = 2;
+
+/// The level of the fields and operations that release 0.3.0 added to protect data from commands. Release 0.2.0 has level 2.
+pub const SAFETY_LEVEL: u32 = 3;
+
+/// The number of transaction ids that are kept. A proposer reads the state long before that many others have committed.
+const RECENT_MAX: usize = 256;
+
+/// A change of a grant record that is committed together with a change of the catalog.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum GrantChange {
+    /// Starts the record again for new disks that were built equal.
+    Seed {
+        /// The new in-sync set.
+        nodes: BTreeSet<String>,
+        /// The current UUID on their disks.
+        generation: u64,
+    },
+    /// Empties the record of a deleted volume.
+    Clear,
+    /// Removes a node from the in-sync set. The record must have no holder, because a holder manages the set itself.
+    Uncount {
+        /// The node to remove.
+        node: String,
+    },
+    /// Sets the hosts of a multi-copy resource. Directly after `Seed` or `Clear`, which return to the two-copy rules, it starts
+    /// the multi-copy rules. It has no effect if it would remove the holder or a member of the in-sync set.
+    SetCopies {
+        /// The new copy set.
+        set: CopySet,
+    },
+}
+
+/// The changed records of the catalog, with the versions that the change is based on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Transaction {
+    pub(crate) id: u64,
+    /// The version of the catalog that the change is based on.
+    pub(crate) base: u64,
+    /// The changed pools. `None` removes one.
+    pub(crate) pools: BTreeMap<String, Option<Pool>>,
+    /// The changed volumes. `None` removes one.
+    pub(crate) volumes: BTreeMap<String, Option<Volume>>,
+    pub(crate) added_tombstones: Vec<Tombstone>,
+    pub(crate) removed_tombstones: Vec<DiskId>,
+    pub(crate) next_slot: u16,
+    pub(crate) changes_placement: bool,
+    /// Each resource with the version of its grant record that the change is based on.
+    pub(crate) grants: Vec<(String, u64, GrantChange)>,
+    pub(crate) events: Vec<StorageEvent>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) voting: Option<VotingChange>,
+    /// The level that every member needs from this transaction on, if that is above 1.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) level: u32,
+}
+
+pub(crate) fn is_zero(level: &u32) -> bool {
+    *level == 0
+}
+
+/// A new configuration that is committed with a transaction, and the revision that it is based on.
+pub(crate) type NewRevision = (u64, Revision);
+
+impl Transaction {
+    /// Whether the catalog and the grant records still have the versions that the change is based on.
+    pub(crate) fn fits(&self, state: &ClusterState) -> bool {
+        let is_current =
+            |(resource, version, _): &(String, u64, GrantChange)| *version == grant_version(state, resource);
+        self.base == state.catalog().version && self.grants.iter().all(is_current)
+    }
+
+    /// Applies a transaction that [`fits`](Self::fits).
+    pub(crate) fn apply(self, state: &mut ClusterState) {
+        for (resource, _, change) in &self.grants {
+            let members = &state.members;
+            state.grants.change(resource, change, |node| members.get(node)?.incarnation);
+        }
+        self.voting.iter().for_each(|change| change.apply(state));
+        state.grants.raise_level(self.level);
+        self.events.iter().for_each(|event| state.timeline.add_storage(event));
+        let catalog: &mut Catalog = state.grants.catalog_mut();
+        catalog.version += 1;
+        catalog.placement_version += u64::from(self.changes_placement);
+        catalog.next_slot = self.next_slot;
+        catalog.recent.push_back(self.id);
+        if catalog.recent.len() > RECENT_MAX {
+            catalog.recent.pop_front();
+        }
+        update(&mut catalog.pools, self.pools);
+        update(&mut catalog.volumes, self.volumes);
+        catalog.tombstones.retain(|id, _| !self.removed_tombstones.contains(id));
+        catalog.tombstones.extend(self.added_tombstones.into_iter().map(|tombstone| (tombstone.disk.id, tombstone)));
+    }
+}
+
+/// Whether an entry from [`Edit::into_entry`](crate::catalog::Edit::into_entry) would take effect in this state. Versions only grow, so an entry
+/// that does not has either been applied already or never will be.
+#[must_use]
+pub fn can_apply(state: &ClusterState, entry: &Entry) -> bool {
+    let Ok(LogCommand::Catalog { transaction, revision }) = LogCommand::decode(entry, state.required_level()) else {
+        return false;
+    };
+    transaction.fits(state) && revision.is_none_or(|revision| revision.0 == state.revision())
+}
+
+pub(crate) fn grant_version(state: &ClusterState, resource: &str) -> u64 {
+    state.grants.record(resource).map_or(0, |record| record.version)
+}
+
+fn update<T>(records: &mut BTreeMap<String, T>, changes: BTreeMap<String, Option<T>>) {
+    for (name, record) in changes {
+        match record {
+            Some(record) => records.insert(name, record),
+            None => records.remove(&name),
+        };
+    }
+}

@@ -1,0 +1,688 @@
+//! The records of the catalog. They are stored in the cluster log and its snapshots, so new fields need defaults.
+
+use core::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::CatalogError;
+use crate::state::Incarnation;
+use crate::status::Timestamp;
+use shimai_model::names;
+
+/// The pool that every node has without any setup.
+pub const DEFAULT_POOL: &str = "default";
+
+/// The largest number of volumes. Each takes up to four of the 1,000 cluster resources.
+pub const VOLUMES_MAX: usize = 256;
+
+/// The largest number of snapshots of one volume. Every change of a volume sends its whole record through the log.
+pub const SNAPSHOTS_MAX: usize = 64;
+
+/// The random id of a disk, which is part of the name of its file or logical volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DiskId(pub u64);
+
+impl fmt::Display for DiskId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// All pools and volumes that the cluster log defines.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Catalog {
+    /// The number of applied transactions. 0 means that the catalog was never used.
+    pub version: u64,
+    /// The number of applied transactions that the scheduler must react to.
+    pub placement_version: u64,
+    /// The first slot to try for a new volume. A slot determines the minor number and the port.
+    pub next_slot: u16,
+    /// The ids of the latest transactions, from which a proposer learns the outcome of its own.
+    pub(crate) recent: VecDeque<u64>,
+    /// The pools by name, without [`DEFAULT_POOL`].
+    pub pools: BTreeMap<String, Pool>,
+    /// The volumes by name.
+    pub volumes: BTreeMap<String, Volume>,
+    /// The disks that their nodes still have to delete.
+    #[serde(with = "tombstone_list")]
+    pub tombstones: BTreeMap<DiskId, Tombstone>,
+    /// The number of voters that the cluster keeps. `None` if there is no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub voters_max: Option<usize>,
+}
+
+/// A place where nodes allocate disks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Pool {
+    /// The kind of storage and its location, which are the same on each node.
+    pub kind: PoolKind,
+    /// The nodes that have the pool. Empty means all nodes.
+    pub nodes: BTreeSet<String>,
+}
+
+/// The kind of storage in a pool.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum PoolKind {
+    /// Preallocated files under the state directory.
+    #[default]
+    Default,
+    /// Preallocated files in a directory.
+    Directory {
+        /// The absolute path of the directory.
+        path: String,
+    },
+    /// A pool whose disks are LVM logical volumes.
+    Lvm {
+        /// The volume group.
+        group: String,
+    },
+    /// A pool whose disks are thin LVM logical volumes.
+    LvmThin {
+        /// The volume group.
+        group: String,
+        /// The thin pool in that group.
+        pool: String,
+    },
+}
+
+/// A file or block device on one node: a copy of a volume, or a part of a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Disk {
+    /// The disk's id, which is unique in the cluster.
+    pub id: DiskId,
+    /// The volume that the disk was created for, which is part of the name of its file or logical volume.
+    pub volume: String,
+    /// The pool. `None` for an adopted disk, which shimai never deletes or extends.
+    pub pool: Option<String>,
+    /// The path on the node. Empty until the node has built the disk.
+    pub path: String,
+    /// The external metadata of an adopted disk, as written in a `.res` file. `None` means internal.
+    pub meta_disk: Option<String>,
+}
+
+/// The order to a node to delete a disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Tombstone {
+    /// The node that has the disk, or may have a part of it.
+    pub node: String,
+    /// The disk to delete.
+    pub disk: Disk,
+}
+
+/// A replicated volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Volume {
+    /// A random id, which distinguishes the volume from an earlier one of the same name.
+    pub id: u64,
+    /// The size in bytes that clients see.
+    pub size: u64,
+    /// The pool for new disks.
+    pub pool: String,
+    /// The TCP port of the replication link.
+    pub port: u16,
+    /// When the volume was created or adopted.
+    pub created: Timestamp,
+    /// The `.res` options by `SECTION.NAME`, such as `net.protocol`. The sections are `net`, `disk`, `options` and `handlers`.
+    pub options: BTreeMap<String, String>,
+    /// Whether the replication link uses TLS with the members' certificates.
+    pub uses_member_tls: bool,
+    /// The copies by node. Empty until the creation is committed.
+    pub copies: BTreeMap<String, VolumeCopy>,
+    /// Whether the volume follows the multi-copy rules. Its grant record then has the sites and the minimums.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_multi_copy: bool,
+    /// The hosts that can serve the volume without a copy, by node. Their disks are empty records.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub diskless_hosts: BTreeMap<String, VolumeCopy>,
+    /// How long a node may be offline before the leader replaces its copy. `None` means no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rebuild_after_seconds: Option<u64>,
+    /// The file system that the cluster mounts on the Primary.
+    pub mount: Option<Mount>,
+    /// The virtual IP that follows the Primary.
+    pub vip: Option<String>,
+    /// Whether network clients may write to the volume while the cluster mounts it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allows_network_writes: bool,
+    /// The random id that the last rollback or restore gave the contents. `None` means [`Volume::id`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub contents_id: Option<u64>,
+    /// The NBD clients that are connected or may reconnect, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub clients: Vec<VolumeClient>,
+    /// Whether the disks have grown, and the replicas may not use the new size yet.
+    pub needs_resize: bool,
+    /// The operation in progress.
+    pub operation: Option<Operation>,
+    /// Why the last operation or snapshot was undone.
+    pub failure: Option<Failure>,
+    /// The snapshots by name.
+    pub snapshots: BTreeMap<String, Snapshot>,
+    /// The recurring jobs.
+    pub schedules: BTreeMap<JobKind, Schedule>,
+}
+
+/// The copy of a volume on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct VolumeCopy {
+    /// The disk with the data.
+    pub disk: Disk,
+    /// DRBD's node id.
+    pub node_id: u8,
+    /// DRBD's minor number.
+    pub minor: u32,
+    /// The node's member number when the disk was last seen. Another number means that the node may have been replaced.
+    pub member: u64,
+    /// The replication address of an adopted copy. `None` means the member's first address with [`Volume::port`].
+    pub address: Option<SocketAddr>,
+    /// The epoch of the last forced grant whose data the disk has received. A later one discards what the disk has.
+    #[serde(skip_serializing_if = "is_default")]
+    pub forced_epoch: u64,
+}
+
+/// The file system on a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Mount {
+    /// The mount point.
+    pub directory: String,
+    /// The file system type: `ext4` or `xfs`.
+    pub fs: String,
+    /// The mount options.
+    pub options: Option<String>,
+    /// The work that the file system still needs.
+    pub state: MountState,
+    /// How often a node has begun to create the file system.
+    pub format_attempt: u32,
+    /// The node that made the last attempt. Only that node may record the file system as created.
+    pub formatted_by: Option<String>,
+}
+
+/// The work that a file system still needs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum MountState {
+    /// The file system must be created. It was never mounted.
+    #[default]
+    Unformatted,
+    /// No work is pending.
+    Ready,
+    /// The file system must grow to the size of the volume.
+    NeedsGrow,
+}
+
+/// The reason why an operation or a snapshot was undone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Failure {
+    /// The id of the operation or snapshot.
+    pub operation: u64,
+    /// The message for the operator.
+    pub reason: String,
+}
+
+/// A change of a volume that needs work on its nodes, and is not committed yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Operation {
+    /// The operation's random id.
+    pub id: u64,
+    /// The kind of change.
+    pub kind: OperationKind,
+    /// The size of the volume after the operation.
+    pub size: u64,
+    /// The current UUID of the disks that start as UpToDate.
+    pub generation: u64,
+    /// The nodes that take part.
+    pub nodes: BTreeMap<String, Progress>,
+    /// Whether a delete or a rollback is undone if the volume has a client record, because it was not forced.
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs_no_clients: bool,
+}
+
+/// The kind of an [`Operation`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum OperationKind {
+    /// Builds the first copies, blank or from a snapshot.
+    #[default]
+    Create,
+    /// Extends the disks.
+    Grow,
+    /// Replaces all copies with new ones that are built from a snapshot.
+    Rollback {
+        /// The snapshot to return to.
+        snapshot: String,
+        /// The name of the snapshot that the replaced disks become.
+        saved_as: String,
+    },
+    /// Replaces one copy with an empty disk, which a resync fills.
+    Replace,
+    /// Adds a host. A two-copy volume is stopped for that, and changes to the multi-copy rules.
+    AddCopy,
+    /// Like [`Self::AddCopy`], for a copy that takes the place of another one when it has been filled.
+    ReplaceCopy,
+    /// Stops the volume on a host that has left the in-sync set, and removes that host.
+    RemoveCopy,
+    /// Stops the volume, and returns it to the two-copy rules.
+    Convert,
+    /// Stops the volume and removes it.
+    Delete {
+        /// Whether the disks of the copies stay on their nodes.
+        keeps_disks: bool,
+    },
+}
+
+/// The part of one node in an [`Operation`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Progress {
+    /// The disk that the node builds.
+    pub new_disk: Option<Disk>,
+    /// The contents of that disk.
+    pub source: Source,
+    /// DRBD's node id of the new copy.
+    pub node_id: u8,
+    /// DRBD's minor number of the new copy.
+    pub minor: u32,
+    /// How far the node has come.
+    pub stage: Stage,
+    /// Whether the node's old disk was a resync target or otherwise not UpToDate when a rollback began. The rollback
+    /// saves such a disk only if it has no better one.
+    pub was_resync_target: bool,
+    /// The site of a new host.
+    #[serde(skip_serializing_if = "is_default")]
+    pub site: u8,
+    /// The replication address of a new host. `None` means the member's first address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<SocketAddr>,
+    /// The node whose copy the new one replaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<String>,
+    /// What the node has found on its disk after the volume stopped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopped_disk: Option<StoppedDisk>,
+}
+
+/// The metadata of a copy whose volume is stopped.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StoppedDisk {
+    /// The current UUID, without the Primary flag.
+    pub generation: u64,
+    /// Whether the disk is consistent, was stopped cleanly, and has no block marked for another copy.
+    pub is_clean: bool,
+}
+
+/// How far a node has come in an [`Operation`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Stage {
+    /// The node has to build or extend its disk.
+    #[default]
+    Planned,
+    /// The disk is ready.
+    Prepared,
+    /// The node has confirmed that the volume is down there.
+    Stopped,
+}
+
+/// The contents of a new disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Source {
+    /// No data. The disk starts as UpToDate.
+    #[default]
+    Blank,
+    /// The data of a snapshot on the same node. The disk starts as UpToDate.
+    Snapshot {
+        /// The snapshot's part on this node.
+        disk: Disk,
+        /// The size of the snapshot.
+        bytes: u64,
+    },
+    /// The data of the peer. The disk starts as Inconsistent, and a resync fills it.
+    Peer,
+}
+
+/// A read-only image of a volume at one instant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Snapshot {
+    /// The snapshot's random id.
+    pub id: u64,
+    /// When the snapshot was taken.
+    pub at: Timestamp,
+    /// The size of the volume at that time.
+    pub size: u64,
+    /// Whether the instant has been captured.
+    pub state: SnapshotState,
+    /// The snapshot's disks by node.
+    pub parts: BTreeMap<String, SnapshotPart>,
+    /// The disks that nodes are filling from another part, by node. They become parts when they are complete.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub incoming: BTreeMap<String, Disk>,
+    /// The former parts that their nodes do not find, or whose nodes have left the cluster. They count again if they reappear.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub missing: BTreeMap<String, Disk>,
+    /// Whether a schedule took the snapshot, and may therefore delete it.
+    pub is_scheduled: bool,
+    /// The order in which scheduled snapshots were taken, whatever the clock showed. 0 below catalog level 3.
+    #[serde(skip_serializing_if = "is_default")]
+    pub sequence: u64,
+    /// Whether a mounted file system was frozen for the snapshot.
+    pub was_frozen: bool,
+    /// How long writes were paused, in microseconds.
+    pub pause_micros: u64,
+}
+
+/// Whether the instant of a [`Snapshot`] has been captured.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum SnapshotState {
+    /// The Primary has not begun.
+    #[default]
+    Requested,
+    /// The Primary is capturing the instant.
+    Taking {
+        /// The node that is Primary while the snapshot is taken.
+        node: String,
+        /// The incarnation of its daemon.
+        incarnation: Incarnation,
+    },
+    /// The instant is captured. Nodes may still be copying their parts.
+    Taken,
+}
+
+/// The disk of a [`Snapshot`] on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SnapshotPart {
+    /// The disk with the data.
+    pub disk: Disk,
+    /// The incarnation of the daemon that copies the data.
+    pub incarnation: Option<Incarnation>,
+    /// Whether the disk is complete.
+    pub is_ready: bool,
+}
+
+/// The kind of a recurring job.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum JobKind {
+    /// Takes a snapshot.
+    #[default]
+    Snapshot,
+    /// Writes a backup.
+    Backup,
+    /// Compares the copies.
+    Verify,
+}
+
+/// A recurring job of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Schedule {
+    /// The interval between two starts.
+    pub every_seconds: u64,
+    /// How many snapshots or backups to keep.
+    pub keep: Option<u32>,
+    /// The directory for backups, on the node that runs the job.
+    pub directory: Option<String>,
+    /// When the schedule was created.
+    pub created: Timestamp,
+    /// When the last run began.
+    pub last_start: Option<Timestamp>,
+    /// The node and the incarnation of the daemon that has claimed the current run.
+    pub running_on: Option<(String, Incarnation)>,
+    /// When a run last succeeded.
+    pub last_success: Option<Timestamp>,
+    /// Why the last run failed, if it did.
+    pub last_error: Option<String>,
+}
+
+/// What a node replies about a pool. It is never stored in the log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct PoolUsage {
+    /// The capacity in bytes.
+    pub total: u64,
+    /// The bytes that a new disk may take, after the reserve.
+    pub free: u64,
+    /// Whether the pool allocates on write, so that it may be overcommitted.
+    pub is_thin: bool,
+    /// The used share. For a thin pool, the larger of data and metadata.
+    pub used_percent: u8,
+    /// Whether a new disk reads as zeroes.
+    pub reads_zeroes: bool,
+    /// Whether the pool takes a snapshot without copying.
+    pub has_fast_snapshots: bool,
+}
+
+/// An NBD client that has opened a volume, and has not closed it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct VolumeClient {
+    /// The client's address, or the node's name for a client on the unix socket.
+    pub host: String,
+    /// The name from the suffix `/client=NAME`.
+    pub name: Option<String>,
+}
+
+impl VolumeClient {
+    /// Whether both records describe one client. Clients without a name are distinguished only by their hosts.
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.name == other.name && (self.name.is_some() || self.host == other.host)
+    }
+}
+
+impl fmt::Display for VolumeClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.name.iter().try_for_each(|name| write!(f, "{name}@"))?;
+        f.write_str(&self.host)
+    }
+}
+
+impl Catalog {
+    /// The kind of a pool, [`DEFAULT_POOL`] included.
+    #[must_use]
+    pub fn pool_kind(&self, name: &str) -> Option<PoolKind> {
+        let own = self.pools.get(name).map(|pool| pool.kind.clone());
+        own.or_else(|| (name == DEFAULT_POOL).then_some(PoolKind::Default))
+    }
+
+    /// Whether a pool exists and includes a node.
+    #[must_use]
+    pub fn has_pool_on(&self, name: &str, node: &str) -> bool {
+        self.pools.get(name).map_or(name == DEFAULT_POOL, |pool| pool.nodes.is_empty() || pool.nodes.contains(node))
+    }
+
+    /// The volume of that name.
+    ///
+    /// # Errors
+    /// There is none.
+    pub fn volume(&self, name: &str) -> Result<&Volume, CatalogError> {
+        self.volumes.get(name).ok_or_else(|| {
+            let message = match names::nearest(name, self.volumes.keys().map(String::as_str)) {
+                Some(nearest) => format!("there is no volume {name:?}; did you mean {nearest}?"),
+                None => format!("there is no volume {name:?}"),
+            };
+            CatalogError::usage(message).next("volume list")
+        })
+    }
+
+    /// Every disk with its node: those of copies, operations, snapshots and tombstones.
+    pub fn disks(&self) -> impl Iterator<Item = (&str, &Disk)> {
+        let of_volumes = self.volumes.values().flat_map(|volume| {
+            let copies = volume.copies.iter().map(|(node, copy)| (node.as_str(), &copy.disk));
+            let progress = volume.operation.iter().flat_map(|operation| &operation.nodes);
+            let new = progress.filter_map(|(node, progress)| Some((node.as_str(), progress.new_disk.as_ref()?)));
+            copies.chain(new).chain(volume.snapshots.values().flat_map(Snapshot::disks))
+        });
+        of_volumes.chain(self.tombstones.values().map(|tombstone| (tombstone.node.as_str(), &tombstone.disk)))
+    }
+
+    /// The ids of [`disks`](Self::disks), each with its node.
+    #[must_use]
+    pub fn disk_ids(&self) -> Vec<(String, DiskId)> {
+        self.disks().map(|(node, disk)| (node.to_owned(), disk.id)).collect()
+    }
+
+    /// The volume whose clone or rollback is being built from a snapshot.
+    #[must_use]
+    pub fn reader_of(&self, snapshot: &Snapshot) -> Option<&str> {
+        let reads = |progress: &Progress| match &progress.source {
+            Source::Snapshot { disk, .. } => snapshot.parts.values().any(|part| part.disk.id == disk.id),
+            Source::Blank | Source::Peer => false,
+        };
+        let is_reader = |volume: &Volume| volume.operation.iter().flat_map(|it| it.nodes.values()).any(reads);
+        self.volumes.iter().find(|(_, volume)| is_reader(volume)).map(|(name, _)| name.as_str())
+    }
+
+    /// Whether the transaction with this id is among the recently applied ones.
+    #[must_use]
+    pub fn has_applied(&self, transaction: u64) -> bool {
+        self.recent.contains(&transaction)
+    }
+}
+
+impl Volume {
+    /// The copies and the diskless hosts, each with its node.
+    pub fn hosts(&self) -> impl Iterator<Item = (&String, &VolumeCopy)> {
+        self.copies.iter().chain(&self.diskless_hosts)
+    }
+
+    /// The record of a node that has a copy or is a diskless host.
+    #[must_use]
+    pub fn host(&self, node: &str) -> Option<&VolumeCopy> {
+        self.copies.get(node).or_else(|| self.diskless_hosts.get(node))
+    }
+
+    /// Whether the volume follows the multi-copy rules, or will when its operation is committed.
+    #[must_use]
+    pub fn will_be_multi_copy(&self) -> bool {
+        self.is_multi_copy || self.operation.as_ref().is_some_and(|operation| operation.kind.adds_host())
+    }
+
+    /// Whether the node is a host, and no operation needs the volume stopped there.
+    #[must_use]
+    pub fn may_run_on(&self, node: &str) -> bool {
+        self.host(node).is_some() && !self.operation.as_ref().is_some_and(|operation| operation.stops_on(node))
+    }
+}
+
+impl Snapshot {
+    /// Every disk with its node: the parts, and the incoming and missing ones.
+    pub fn disks(&self) -> impl Iterator<Item = (&str, &Disk)> {
+        let parts = self.parts.iter().map(|(node, part)| (node, &part.disk));
+        parts.chain(&self.incoming).chain(&self.missing).map(|(node, disk)| (node.as_str(), disk))
+    }
+
+    /// Whether all parts are missing.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.parts.is_empty() && !self.missing.is_empty()
+    }
+}
+
+impl Operation {
+    /// Whether the volume must be down on the node. That begins when all nodes have prepared their disks.
+    #[must_use]
+    pub fn stops_on(&self, node: &str) -> bool {
+        self.kind != OperationKind::Grow && self.nodes.contains_key(node) && self.has_reached(Stage::Prepared)
+    }
+
+    /// Whether all nodes have come at least to `stage`.
+    #[must_use]
+    pub fn has_reached(&self, stage: Stage) -> bool {
+        self.nodes.values().all(|progress| progress.stage >= stage)
+    }
+}
+
+impl OperationKind {
+    /// The command that starts an operation of this kind, such as `volume grow`.
+    #[must_use]
+    pub const fn command(&self) -> &'static str {
+        match self {
+            Self::Create => "volume create",
+            Self::Grow => "volume grow",
+            Self::Rollback { .. } => "snapshot rollback",
+            Self::Replace => "volume replace-disk",
+            Self::AddCopy => "volume add-copy",
+            Self::ReplaceCopy => "volume replace-copy",
+            Self::RemoveCopy => "volume remove-copy",
+            Self::Convert => "volume convert",
+            Self::Delete { .. } => "volume delete",
+        }
+    }
+
+    /// Whether the operation replaces or deletes the data that clients see.
+    #[must_use]
+    pub const fn replaces_data(&self) -> bool {
+        matches!(self, Self::Rollback { .. } | Self::Delete { .. })
+    }
+
+    pub(crate) const fn adds_host(&self) -> bool {
+        matches!(self, Self::AddCopy | Self::ReplaceCopy)
+    }
+}
+
+/// Keeps a field out of the log while it is unused, so that a two-copy volume is stored as members of level 1 store it.
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// Stores the tombstones as a list, because each one contains its key.
+mod tombstone_list {
+    use std::collections::BTreeMap;
+
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::{DiskId, Tombstone};
+
+    pub(super) fn serialize<S: Serializer>(
+        all: &BTreeMap<DiskId, Tombstone>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(all.values())
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(
+        deserializer: D,
+    ) -> Result<BTreeMap<DiskId, Tombstone>, D::Error> {
+        Ok(Vec::<Tombstone>::deserialize(deserializer)?.into_iter().map(|it| (it.disk.id, it)).collect())
+    }
+}

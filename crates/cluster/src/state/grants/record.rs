@@ -1,0 +1,562 @@
+//! The grant record: which node holds a resource, and which replicas have every acknowledged write.
+//!
+//! Every member validates an entry in the same way when it applies it, without a clock. A refused entry has no effect.
+//! Each proposal names the state that it was based on (`HolderClaim`, `after`), so an entry that commits late is harmless.
+//!
+//! Invariants: the version grows with every change, and the epoch by one with every grant. Once the in-sync set has a
+//! member it never becomes empty, unless the resource was never served.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::copies::{CopyEntry, CopyRecord};
+use crate::state::catalog::transaction::is_zero;
+use crate::state::catalog::{Catalog, GrantChange};
+use crate::state::{Incarnation, LeaderId};
+use shimai_model::copies::CopySet;
+use shimai_model::mutants::Mutant;
+
+/// The grant record of one resource in the cluster log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    /// The number of the latest grant.
+    pub epoch: u64,
+    /// The node and incarnation that may serve, if any.
+    pub holder: Option<Grantee>,
+    /// The in-sync set: the nodes whose replicas have every acknowledged write, each with the incarnation that was
+    /// added.
+    pub counted: BTreeMap<String, Incarnation>,
+    /// In-sync nodes that got the grant but had no disk or the wrong one. That incarnation is not granted the resource
+    /// again.
+    pub unfit: BTreeMap<String, Incarnation>,
+    /// The generation that all in-sync replicas have, by volume number.
+    pub generations: BTreeMap<u16, GenerationChain>,
+    /// After a `Force`, the previous in-sync set and generations, until the holder has written the new generation. Any
+    /// generation is accepted meanwhile, because what the operator saw may be outdated. They are restored if the
+    /// holder's disk is unusable.
+    pub before_force: Option<PreForceState>,
+    /// The record's version, which increases with every change.
+    pub version: u64,
+    /// The forced grants, which may have lost data, oldest first. They are kept permanently.
+    pub forced: Vec<ForcedGrant>,
+}
+
+/// A node and one incarnation of its daemon.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grantee {
+    /// The node's name.
+    pub node: String,
+    /// The daemon's incarnation. A later one does not inherit the grant.
+    pub incarnation: Incarnation,
+}
+
+/// The in-sync set and generations from before a forced grant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PreForceState {
+    /// The in-sync set before the forced grant, in the form of [`Record::in_sync`].
+    #[serde(rename = "counted")]
+    pub in_sync: BTreeMap<String, Incarnation>,
+    /// The data generations before the forced grant, in the form of [`Record::generations`].
+    pub generations: BTreeMap<u16, GenerationChain>,
+}
+
+/// The current generation of a volume, with the parents that an in-sync replica may still have on disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GenerationChain {
+    /// The current UUID that in-sync replicas have or are about to write.
+    pub current: u64,
+    /// The earlier UUIDs, newest first. There are several if a holder was lost before it wrote the last one.
+    pub parents: Vec<u64>,
+}
+
+/// The record of a forced grant, in which an operator accepted the loss of data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForcedGrant {
+    /// The epoch of the forced grant.
+    pub epoch: u64,
+    /// The node whose replica became the only in-sync one.
+    pub node: String,
+    /// The nodes whose replicas were discarded.
+    pub lost: BTreeSet<String>,
+}
+
+/// Identifies the holder that proposes an entry, and the record version that the proposal is based on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HolderClaim {
+    /// The epoch of the holder's grant.
+    pub epoch: u64,
+    /// The holder's incarnation.
+    pub incarnation: Incarnation,
+    /// The record version that the holder has read.
+    pub version: u64,
+}
+
+/// A log entry that changes a grant record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GrantEntry {
+    /// Grants the resource to an in-sync node. Proposed by the leader.
+    Grant {
+        /// The new holder.
+        grantee: Grantee,
+        /// The latest grant epoch that the leader knew.
+        after: u64,
+        /// A new generation for each volume, used if the previous holder did not release the grant.
+        generations: BTreeMap<u16, u64>,
+        /// The leader whose clock showed that the previous holder's lease has expired. Void if another leader wrote the
+        /// entry.
+        judged: Option<LeaderId>,
+    },
+    /// Removes a replica from the in-sync set. Writes acknowledged from now on may be missing there.
+    Drop {
+        /// The proposing holder.
+        claim: HolderClaim,
+        /// The node to remove; the holder itself if its disk has failed.
+        node: String,
+        /// A new generation for each volume. Empty if the holder drops itself: it has no in-sync disk to write to, and
+        /// the peer has started an interim generation by then.
+        generations: BTreeMap<u16, u64>,
+    },
+    /// Adds a fully synchronized replica to the in-sync set.
+    Count {
+        /// The proposing holder.
+        claim: HolderClaim,
+        /// The replica's node and incarnation.
+        replica: Grantee,
+    },
+    /// Records a generation that the only in-sync replica started under DRBD's own rules, after it lost a resync target
+    /// or the holder lost its disk.
+    Adopt {
+        /// The proposing holder.
+        claim: HolderClaim,
+        /// The generation on the holder's disk, by volume number.
+        generations: BTreeMap<u16, u64>,
+    },
+    /// Records that the current generation is durable on every in-sync replica, which removes its parents.
+    Bumped {
+        /// The proposing holder.
+        claim: HolderClaim,
+    },
+    /// The holder has stopped serving and gives up the grant.
+    Release {
+        /// The proposing holder.
+        claim: HolderClaim,
+        /// Whether the holder's disk turned out not to be the in-sync copy.
+        is_unfit: bool,
+    },
+    /// Grants the resource by an operator's command, and discards the other replicas. Proposed by the leader.
+    Force {
+        /// The new holder, which need not be in the in-sync set.
+        grantee: Grantee,
+        /// The other nodes in the in-sync set, which the operator declares lost.
+        lost: BTreeSet<String>,
+        /// The record's version when the operator gave the command. Any later change voids the entry.
+        version: u64,
+        /// The generation on the node's disk, by volume number.
+        found: BTreeMap<u16, u64>,
+        /// A new generation for each volume.
+        generations: BTreeMap<u16, u64>,
+        /// The leader whose clock showed that the previous holder's lease has expired, as in `Grant`.
+        judged: Option<LeaderId>,
+    },
+}
+
+/// Why an entry for a grant record is refused.
+#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+pub enum GrantRefusal {
+    /// The record has changed since the entry was proposed.
+    #[error("the grant record has changed: its version is {found} instead of {expected}")]
+    Version {
+        /// The version that the entry expected.
+        expected: u64,
+        /// The record's current version.
+        found: u64,
+    },
+    /// There was another grant meanwhile.
+    #[error("another grant was made in the meantime: the latest is {found} instead of {expected}")]
+    Epoch {
+        /// The epoch that the entry expected.
+        expected: u64,
+        /// The record's current epoch.
+        found: u64,
+    },
+    /// The proposer does not hold the grant.
+    #[error("the requesting process does not hold the grant")]
+    NotHolder,
+    /// The node is not in the in-sync set, so it cannot be promoted.
+    #[error("the copy on {0} is not in sync and may lack acknowledged writes")]
+    NotCounted(String),
+    /// This incarnation of the node was granted the resource before, and did not have the in-sync disk.
+    #[error("{0} has no disk, or a different disk than the in-sync one")]
+    Unfit(String),
+    /// The node's daemon has restarted since the proposal, or is unknown.
+    #[error("the daemon on {0} has restarted since the request")]
+    OldStart(String),
+    /// The previous lease was not found expired by the leader that wrote the entry. Another leader's clock proves
+    /// nothing.
+    #[error("the leader changed after the holder's lease was checked")]
+    Judgement,
+    /// The entry would leave the in-sync set empty.
+    #[error("{0} has the last in-sync copy")]
+    LastReplica(String),
+    /// The entry's generations do not cover exactly the record's volumes.
+    #[error("the entry and the grant record list different volumes")]
+    Volumes,
+    /// A forced grant must name every in-sync node whose data it discards.
+    #[error("the copy on {0} is in sync, and is not listed among the copies to discard")]
+    NotNamed(String),
+    /// The entry would change nothing.
+    #[error("the entry would change nothing")]
+    Nothing,
+}
+
+impl Record {
+    /// Whether this incarnation of `node` holds the grant.
+    #[must_use]
+    pub fn is_held_by(&self, node: &str, incarnation: Incarnation) -> bool {
+        self.holder.as_ref().is_some_and(|holder| {
+            holder.node == node && (holder.incarnation == incarnation || Mutant::RestartKeepsGrant.active())
+        })
+    }
+
+    /// Whether `on_disk` are valid generations for an in-sync replica. The Primary flag in bit 0 is ignored.
+    #[must_use]
+    pub fn fits(&self, on_disk: &BTreeMap<u16, u64>) -> bool {
+        let is_known = |chain: &GenerationChain, found: u64| {
+            self.before_force.is_some()
+                || chain.current & !1 == found & !1
+                || chain.parents.iter().any(|parent| parent & !1 == found & !1)
+        };
+        self.generations.len() == on_disk.len()
+            && self.generations.iter().all(|(volume, chain)| on_disk.get(volume).is_some_and(|id| is_known(chain, *id)))
+    }
+
+    /// The current generation of each volume, which in-sync replicas have or are about to write.
+    #[must_use]
+    pub fn current(&self) -> BTreeMap<u16, u64> {
+        self.generations.iter().map(|(volume, chain)| (*volume, chain.current)).collect()
+    }
+
+    /// The nodes that can be promoted, best first. A node whose daemon restarted since it joined the in-sync set comes
+    /// last, because it may lack unflushed writes.
+    #[must_use]
+    pub fn candidates(&self, latest: impl Fn(&str) -> Option<Incarnation>) -> Vec<&str> {
+        let is_fit = |node: &String| self.unfit.get(node).is_none_or(|unfit| latest(node) != Some(*unfit));
+        let fit = self.counted.iter().filter(|(node, _)| is_fit(node));
+        let (not_restarted, restarted): (Vec<_>, Vec<_>) = fit.partition(|(node, start)| latest(node) == Some(**start));
+        not_restarted.into_iter().chain(restarted).map(|(node, _)| node.as_str()).collect()
+    }
+
+    pub(super) fn apply_entry(
+        &mut self,
+        by: LeaderId,
+        entry: &GrantEntry,
+        latest: &impl Fn(&str) -> Option<Incarnation>,
+    ) -> Result<(), GrantRefusal> {
+        match entry {
+            GrantEntry::Grant { grantee, after, generations, judged: expiry_checked_by } => {
+                self.check_grant(by, grantee, *after, *expiry_checked_by, latest)?;
+                if !self.counted.contains_key(&grantee.node) && !Mutant::GrantToAnyReplica.active() {
+                    return Err(GrantRefusal::NotCounted(grantee.node.clone()));
+                }
+                if self.unfit.get(&grantee.node) == Some(&grantee.incarnation) {
+                    return Err(GrantRefusal::Unfit(grantee.node.clone()));
+                }
+                self.grant(grantee, generations)
+            }
+            GrantEntry::Drop { claim, node, generations } => {
+                self.check_holder(claim)?;
+                if self.counted.keys().all(|other| other == node) {
+                    return Err(GrantRefusal::LastReplica(node.clone()));
+                }
+                // The node may not be in the set but have a pending `Count`, which the new version makes stale.
+                self.counted.remove(node);
+                let is_own = self.holder.as_ref().is_some_and(|holder| holder.node == *node);
+                if is_own && generations.is_empty() { Ok(()) } else { self.start_generations(generations) }
+            }
+            GrantEntry::Count { claim, replica } => {
+                self.check_holder(claim)?;
+                check_latest(replica, latest)?;
+                self.counted.insert(replica.node.clone(), replica.incarnation);
+                self.unfit.remove(&replica.node);
+                self.clear_parents();
+                Ok(())
+            }
+            GrantEntry::Adopt { claim, generations } => {
+                self.check_holder(claim)?;
+                self.start_generations(generations)
+            }
+            GrantEntry::Bumped { claim } => {
+                self.check_holder(claim)?;
+                if self.generations.values().all(|chain| chain.parents.is_empty()) {
+                    return Err(GrantRefusal::Nothing);
+                }
+                self.clear_parents();
+                Ok(())
+            }
+            GrantEntry::Release { claim, is_unfit } => {
+                self.check_holder(claim)?;
+                let holder = self.holder.take();
+                if let Some(PreForceState { in_sync, generations }) = self.before_force.take_if(|_| *is_unfit) {
+                    (self.counted, self.generations) = (in_sync, generations);
+                    self.forced.pop();
+                }
+                self.unfit.extend(holder.filter(|_| *is_unfit).map(|holder| (holder.node, holder.incarnation)));
+                Ok(())
+            }
+            GrantEntry::Force { grantee, lost, version, found, generations, judged: expiry_checked_by } => {
+                self.check_force(by, grantee, (lost, *version), *expiry_checked_by, latest)?;
+                self.force(grantee, lost, found, generations)
+            }
+        }
+    }
+
+    /// Checks the preconditions of a forced grant: the operator has seen this version, and has named every copy that is lost.
+    pub(super) fn check_force(
+        &self,
+        by: LeaderId,
+        grantee: &Grantee,
+        (lost, version): (&BTreeSet<String>, u64),
+        expiry_checked_by: Option<LeaderId>,
+        latest: &impl Fn(&str) -> Option<Incarnation>,
+    ) -> Result<(), GrantRefusal> {
+        if version != self.version {
+            return Err(GrantRefusal::Version { expected: version, found: self.version });
+        }
+        self.check_grant(by, grantee, self.epoch, expiry_checked_by, latest)?;
+        match self.counted.keys().find(|node| **node != grantee.node && !lost.contains(*node)) {
+            Some(node) => Err(GrantRefusal::NotNamed(node.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the preconditions for any new holder.
+    pub(super) fn check_grant(
+        &self,
+        by: LeaderId,
+        grantee: &Grantee,
+        after: u64,
+        expiry_checked_by: Option<LeaderId>,
+        latest: &impl Fn(&str) -> Option<Incarnation>,
+    ) -> Result<(), GrantRefusal> {
+        if after != self.epoch {
+            return Err(GrantRefusal::Epoch { expected: after, found: self.epoch });
+        }
+        check_latest(grantee, latest)?;
+        let is_expiry_checked =
+            expiry_checked_by == Some(by) || expiry_checked_by.is_some() && Mutant::TrustOtherLeadersClock.active();
+        if self.holder.is_some() && !is_expiry_checked { Err(GrantRefusal::Judgement) } else { Ok(()) }
+    }
+
+    pub(super) fn check_holder(&self, claim: &HolderClaim) -> Result<(), GrantRefusal> {
+        if claim.epoch != self.epoch || self.holder.as_ref().is_none_or(|it| it.incarnation != claim.incarnation) {
+            return Err(GrantRefusal::NotHolder);
+        }
+        if claim.version != self.version && !Mutant::AcceptAnyRecordVersion.active() {
+            return Err(GrantRefusal::Version { expected: claim.version, found: self.version });
+        }
+        Ok(())
+    }
+
+    fn grant(&mut self, grantee: &Grantee, generations: &BTreeMap<u16, u64>) -> Result<(), GrantRefusal> {
+        let had_holder = self.holder.is_some();
+        let is_alone = self.counted.keys().eq([&grantee.node]);
+        // The only in-sync replica needs no new generation, because no other replica ever had its current one.
+        if had_holder && !is_alone {
+            self.start_generations(generations)?;
+            self.counted.clear();
+        }
+        self.counted.insert(grantee.node.clone(), grantee.incarnation);
+        self.set_holder(grantee);
+        Ok(())
+    }
+
+    fn force(
+        &mut self,
+        grantee: &Grantee,
+        lost: &BTreeSet<String>,
+        found: &BTreeMap<u16, u64>,
+        generations: &BTreeMap<u16, u64>,
+    ) -> Result<(), GrantRefusal> {
+        if generations.is_empty() || !generations.keys().eq(found.keys()) {
+            return Err(GrantRefusal::Volumes);
+        }
+        let chain = |(volume, current): (&u16, &u64)| {
+            (*volume, GenerationChain { current: *current, parents: vec![found[volume]] })
+        };
+        let former = PreForceState {
+            generations: std::mem::replace(&mut self.generations, generations.iter().map(chain).collect()),
+            in_sync: std::mem::replace(
+                &mut self.counted,
+                BTreeMap::from([(grantee.node.clone(), grantee.incarnation)]),
+            ),
+        };
+        self.before_force.get_or_insert(former);
+        self.unfit.clear();
+        self.set_holder(grantee);
+        self.forced.push(ForcedGrant { epoch: self.epoch, node: grantee.node.clone(), lost: lost.clone() });
+        Ok(())
+    }
+
+    pub(super) fn set_holder(&mut self, grantee: &Grantee) {
+        self.epoch += 1;
+        self.holder = Some(grantee.clone());
+    }
+
+    /// Starts a new generation for each volume. The old one becomes a parent, because it may still be on the disks.
+    fn start_generations(&mut self, generations: &BTreeMap<u16, u64>) -> Result<(), GrantRefusal> {
+        if !generations.keys().eq(self.generations.keys()) {
+            return Err(GrantRefusal::Volumes);
+        }
+        for (volume, chain) in &mut self.generations {
+            let former = std::mem::replace(&mut chain.current, generations[volume]);
+            chain.parents.insert(0, former);
+        }
+        Ok(())
+    }
+
+    fn clear_parents(&mut self) {
+        self.before_force = None;
+        self.generations.values_mut().for_each(|chain| chain.parents.clear());
+    }
+}
+
+pub(super) fn check_latest(
+    grantee: &Grantee,
+    latest: &impl Fn(&str) -> Option<Incarnation>,
+) -> Result<(), GrantRefusal> {
+    let is_latest = latest(&grantee.node) == Some(grantee.incarnation);
+    if is_latest { Ok(()) } else { Err(GrantRefusal::OldStart(grantee.node.clone())) }
+}
+
+/// The grant records of all resources.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrantLedger {
+    records: BTreeMap<String, Record>,
+    /// The catalog of pools and volumes. It is stored here because the released `ClusterState` cannot gain a field. The copies of the
+    /// state that readers get share it.
+    #[serde(default, skip_serializing_if = "is_unused")]
+    catalog: Arc<Catalog>,
+    /// The additional records of the multi-copy resources. Each of them also has a record in `records`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    copies: BTreeMap<String, CopyRecord>,
+    /// The highest catalog level that a transaction has asked for; 0 if none has.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    level: u32,
+}
+
+fn is_unused(catalog: &Catalog) -> bool {
+    catalog.version == 0
+}
+
+impl GrantLedger {
+    /// Validates an entry and applies it. `by` is the leader that wrote it, and `latest` returns a node's latest
+    /// incarnation.
+    ///
+    /// # Errors
+    /// If a precondition of the entry fails. The record is then unchanged.
+    pub fn apply(
+        &mut self,
+        by: LeaderId,
+        resource: &str,
+        entry: &GrantEntry,
+        latest: impl Fn(&str) -> Option<Incarnation>,
+    ) -> Result<(), GrantRefusal> {
+        let mut record = self.records.get(resource).cloned().unwrap_or_default();
+        match self.copies.get_mut(resource) {
+            Some(copies) => {
+                let mut changed = copies.clone();
+                changed.apply_grant_entry(&mut record, by, entry, &latest)?;
+                *copies = changed;
+            }
+            None => record.apply_entry(by, entry, &latest)?,
+        }
+        record.version += 1;
+        self.records.insert(resource.to_owned(), record);
+        Ok(())
+    }
+
+    /// Validates an entry for a multi-copy resource, and applies it. After an error, the records are unchanged.
+    pub(crate) fn apply_copy_entry(&mut self, resource: &str, entry: &CopyEntry) -> Result<(), GrantRefusal> {
+        let records = self.records.get_mut(resource).zip(self.copies.get_mut(resource));
+        let (record, copies) = records.ok_or(GrantRefusal::NotHolder)?;
+        copies.apply_copy_entry(record, entry)?;
+        record.version += 1;
+        Ok(())
+    }
+
+    /// Applies a change that belongs to a transaction of the catalog.
+    pub(crate) fn change(
+        &mut self,
+        resource: &str,
+        change: &GrantChange,
+        latest: impl Fn(&str) -> Option<Incarnation>,
+    ) {
+        let record = self.records.entry(resource.to_owned()).or_default();
+        record.version += 1;
+        if let GrantChange::Uncount { node } = change {
+            if record.holder.is_none() {
+                record.counted.remove(node);
+            }
+            return;
+        }
+        if let GrantChange::SetCopies { set } = change {
+            return self.set_copies(resource, set);
+        }
+        self.copies.remove(resource);
+        // The new epoch ends the tenures on the old disks. The record stays, because nodes compare its versions.
+        let forced = std::mem::take(&mut record.forced);
+        *record = Record { epoch: record.epoch + 1, version: record.version, forced, ..Record::default() };
+        if let GrantChange::Seed { nodes, generation } = change {
+            record.counted = nodes.iter().map(|node| (node.clone(), latest(node).unwrap_or_default())).collect();
+            record.generations.insert(0, GenerationChain { current: *generation, parents: Vec::new() });
+        }
+    }
+
+    fn set_copies(&mut self, resource: &str, set: &CopySet) {
+        let Some(record) = self.records.get(resource) else { return };
+        match self.copies.get_mut(resource) {
+            Some(copies) => copies.change_set(record, set),
+            None => self.copies.extend(CopyRecord::start(record, set).map(|copies| (resource.to_owned(), copies))),
+        }
+    }
+
+    /// The catalog level that every member needs, as far as transactions have asked for one.
+    pub(crate) fn level(&self) -> u32 {
+        self.level
+    }
+
+    pub(crate) fn raise_level(&mut self, level: u32) {
+        self.level = self.level.max(level);
+    }
+
+    pub(crate) fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    pub(crate) fn catalog_mut(&mut self) -> &mut Catalog {
+        Arc::make_mut(&mut self.catalog)
+    }
+
+    /// The record of a resource; `None` if it was never granted.
+    #[must_use]
+    pub fn record(&self, resource: &str) -> Option<&Record> {
+        self.records.get(resource)
+    }
+
+    /// The additional record of a multi-copy resource; `None` under the two-copy rules.
+    #[must_use]
+    pub fn copies(&self, resource: &str) -> Option<&CopyRecord> {
+        self.copies.get(resource)
+    }
+
+    /// All records, sorted by resource name.
+    pub fn records(&self) -> impl Iterator<Item = (&str, &Record)> {
+        self.records.iter().map(|(resource, record)| (resource.as_str(), record))
+    }
+}
+
+#[cfg(test)]
+mod tests;
