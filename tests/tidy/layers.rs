@@ -180,7 +180,7 @@ fn imported_layers(path: &str, code: &str) -> Vec<Import> {
 }
 
 /// Returns the imports that reach the crate root through `super::`.
-fn super_imports(path: &str, code: &str) -> Vec<Import> {
+pub(crate) fn super_imports(path: &str, code: &str) -> Vec<Import> {
     let inside = path.trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
     let depth = inside.split('/').count();
     let mut found = Vec::new();
