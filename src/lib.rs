@@ -2,7 +2,7 @@
 //!
 //! It uses DRBD's wire protocol, metadata and rules. Decisions are made by state machines without I/O (`replica`, `nbd`,
 //! `activity_log`, `bitmap`, `generation`, `cluster`); `engine` and `manager` perform the actions that they return.
-//! `model`, `io`, `cluster` and `manager` are crates of their own, so that an edit here does not recompile them.
+//! `model`, `io`, `api`, `cluster` and `manager` are crates of their own, so that an edit here does not recompile them.
 //! `tests/tidy` holds the table of allowed imports. Start reading at `ARCHITECTURE.md`.
 
 pub mod activity_log;
@@ -19,6 +19,7 @@ pub mod replica;
 pub mod watch;
 pub mod wire;
 
+pub use shimai_api as api;
 pub use shimai_cluster as cluster;
 pub use shimai_io as io;
 pub use shimai_manager as manager;

@@ -9,6 +9,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("model", &[]),
     // `io` is separate from the pure layers. It needs `model` because only its clock creates `model::time::Instant`s.
     ("io", &["model"]),
+    // Other programs use `api` without the daemon.
+    ("api", &["model"]),
     ("metadata", &["model"]),
     ("wire", &["model"]),
     ("config", &["model"]),

@@ -2,6 +2,7 @@
 //! names.
 
 pub mod copies;
+pub mod error_kind;
 pub mod generation_id;
 pub mod ids;
 pub mod member;

@@ -147,6 +147,20 @@ impl fmt::Display for SectorRange {
     }
 }
 
+/// The units of a size with their binary exponents.
+pub const SIZE_UNITS: [(&str, u32); 5] = [("K", 10), ("M", 20), ("G", 30), ("T", 40), ("P", 50)];
+
+/// Formats a size in the largest unit that fits, such as `10 GiB` or `1.5 TiB`. A fraction is cut after two digits.
+#[must_use]
+pub fn format_size(bytes: u64) -> String {
+    let Some((letter, exponent)) = SIZE_UNITS.iter().rev().find(|(_, exponent)| bytes >> *exponent > 0) else {
+        return format!("{bytes} B");
+    };
+    let hundredths = (u128::from(bytes) * 100) >> *exponent;
+    let number = format!("{}.{:02}", hundredths / 100, hundredths % 100);
+    format!("{} {letter}iB", number.trim_end_matches('0').trim_end_matches('.'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

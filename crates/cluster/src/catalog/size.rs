@@ -1,15 +1,13 @@
 //! The sizes of volumes as operators write and read them.
 
 use super::CatalogError;
-use shimai_model::units::BLOCK_BYTES;
+pub use shimai_model::units::format_size;
+use shimai_model::units::{BLOCK_BYTES, SIZE_UNITS};
 
 const SIZE_MIN: u64 = 1 << 20;
 
 /// The largest volume size in bytes, which is DRBD's limit.
 const SIZE_MAX: u64 = 1 << 50;
-
-/// The units with their binary exponents.
-const UNITS: [(&str, u32); 5] = [("K", 10), ("M", 20), ("G", 30), ("T", 40), ("P", 50)];
 
 /// The most digits in a number, so that it cannot overflow in any unit.
 const DIGITS_MAX: usize = 20;
@@ -26,7 +24,7 @@ pub fn parse_size(text: &str) -> Result<u64, CatalogError> {
         return Err(CatalogError::usage(format!("the size {text} needs a unit, such as {text}M or {text}G")));
     }
     let unit = unit.trim_start().to_ascii_uppercase();
-    let exponent = UNITS.iter().find(|(letter, _)| matches!(unit.strip_prefix(letter), Some("" | "IB")));
+    let exponent = SIZE_UNITS.iter().find(|(letter, _)| matches!(unit.strip_prefix(letter), Some("" | "IB")));
     let Some((digits, (_, exponent))) = digits.zip(exponent) else {
         return Err(CatalogError::usage(format!(
             "invalid size {text:?}: expected a number with the unit K, M, G, T or P (powers of 1024), such as 10G"
@@ -42,17 +40,6 @@ pub(super) fn checked_size(bytes: u64) -> Result<u64, CatalogError> {
         true => Ok(bytes.next_multiple_of(BLOCK_BYTES)),
         false => Err(CatalogError::usage("the size of a volume must be between 1 MiB and 1 PiB")),
     }
-}
-
-/// Formats a size in the largest unit that fits, such as `10 GiB` or `1.5 TiB`. A fraction is cut after two digits.
-#[must_use]
-pub fn format_size(bytes: u64) -> String {
-    let Some((letter, exponent)) = UNITS.iter().rev().find(|(_, exponent)| bytes >> *exponent > 0) else {
-        return format!("{bytes} B");
-    };
-    let hundredths = (u128::from(bytes) * 100) >> *exponent;
-    let number = format!("{}.{:02}", hundredths / 100, hundredths % 100);
-    format!("{} {letter}iB", number.trim_end_matches('0').trim_end_matches('.'))
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use shimai_model::error_kind::ErrorKind;
+
 /// The longest name. With a disk id it must fit into the name of a logical volume.
 const NAME_BYTES_MAX: usize = 32;
 
@@ -21,13 +23,16 @@ pub struct CatalogError {
     /// Whether the cause is a short task of the cluster itself, so that the command should wait and try again.
     #[serde(skip)]
     pub is_transient: bool,
+    /// `None` if `is_usage` says all that is known, as in an error from release 0.2.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) kind: Option<ErrorKind>,
 }
 
 impl CatalogError {
     /// An error that the state of the cluster caused.
     #[must_use]
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), next: None, is_usage: false, is_transient: false }
+        Self { message: message.into(), ..Self::default() }
     }
 
     /// An error in the operator's input.
@@ -36,10 +41,32 @@ impl CatalogError {
         Self { is_usage: true, ..Self::new(message) }
     }
 
+    /// An error of a kind, with the exit code of that kind.
+    #[must_use]
+    pub fn of(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { is_usage: kind.exit_code() == ErrorKind::Invalid.exit_code(), ..Self::new(message) }.with_kind(kind)
+    }
+
+    /// Sets the kind, and keeps the exit code. That is for errors whose exit code a release has fixed.
+    #[must_use]
+    pub fn with_kind(self, kind: ErrorKind) -> Self {
+        Self { kind: Some(kind), ..self }
+    }
+
+    /// The kind of the error.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        self.kind.unwrap_or(match (self.is_usage, self.is_transient) {
+            (true, _) => ErrorKind::Invalid,
+            (false, true) => ErrorKind::Busy,
+            (false, false) => ErrorKind::Refused,
+        })
+    }
+
     /// The refusal of a change of the volume `name` while another command is changing it.
     pub(crate) fn busy(name: &str, command: &str) -> Self {
         let message = format!("{name} is busy with `shimai {command}`; try again when that has finished");
-        Self::new(message).next(format!("volume show {name}"))
+        Self::of(ErrorKind::Busy, message).next(format!("volume show {name}"))
     }
 
     /// Adds the command to suggest, without the program's name.

@@ -1,0 +1,398 @@
+//! The changes that a caller can ask for.
+//!
+//! An optional field is left out of the JSON while it has its default. An older daemon then accepts the request, and the
+//! digest that belongs to an idempotency key stays the same across upgrades.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Id;
+use crate::view::{Job, PoolKind};
+
+/// A change of pools, volumes, snapshots or schedules.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Action {
+    /// The command `pool create`.
+    CreatePool(CreatePool),
+    /// The command `pool delete`.
+    DeletePool(DeletePool),
+    /// The command `volume create`.
+    CreateVolume(CreateVolume),
+    /// The command `volume set`.
+    SetVolume(SetVolume),
+    /// The command `volume grow`.
+    GrowVolume(GrowVolume),
+    /// The command `volume delete`.
+    DeleteVolume(DeleteVolume),
+    /// The command `volume adopt`.
+    AdoptVolume(AdoptVolume),
+    /// The command `volume replace-disk`.
+    ReplaceDisk(ReplaceDisk),
+    /// The command `volume add-copy`.
+    AddCopy(AddCopy),
+    /// The command `volume remove-copy`.
+    RemoveCopy(RemoveCopy),
+    /// The command `volume move-site`.
+    MoveSite(MoveSite),
+    /// The command `volume convert`.
+    ConvertVolume(ConvertVolume),
+    /// The command `node evacuate`.
+    EvacuateNode(EvacuateNode),
+    /// The command `snapshot create`.
+    CreateSnapshot(CreateSnapshot),
+    /// The command `snapshot delete`.
+    DeleteSnapshot(DeleteSnapshot),
+    /// The command `snapshot rollback`.
+    Rollback(Rollback),
+    /// The command `schedule create`.
+    SetSchedule(SetSchedule),
+    /// The command `schedule delete`.
+    DeleteSchedule(DeleteSchedule),
+    /// The command `operation cancel`.
+    CancelOperation(CancelOperation),
+}
+
+impl Action {
+    /// The command that asks for the action, such as `volume create`.
+    #[must_use]
+    pub fn command(&self) -> &'static str {
+        self.parts().0
+    }
+
+    /// The volume that the action creates or changes.
+    #[must_use]
+    pub fn volume(&self) -> Option<&str> {
+        self.parts().1
+    }
+
+    /// The pool, node, snapshot or job that the action concerns.
+    #[must_use]
+    pub fn object(&self) -> Option<&str> {
+        self.parts().2
+    }
+
+    fn parts(&self) -> (&'static str, Option<&str>, Option<&str>) {
+        match self {
+            Self::CreatePool(it) => ("pool create", None, Some(&it.name)),
+            Self::DeletePool(it) => ("pool delete", None, Some(&it.name)),
+            Self::CreateVolume(it) if it.source.is_some() => ("volume clone", Some(&it.name), None),
+            Self::CreateVolume(it) => ("volume create", Some(&it.name), None),
+            Self::SetVolume(it) => ("volume set", Some(&it.volume), None),
+            Self::GrowVolume(it) => ("volume grow", Some(&it.volume), None),
+            Self::DeleteVolume(it) => ("volume delete", Some(&it.volume), None),
+            Self::AdoptVolume(it) => ("volume adopt", Some(&it.volume), None),
+            Self::ReplaceDisk(it) => ("volume replace-disk", Some(&it.volume), Some(&it.node)),
+            Self::AddCopy(it) if it.replaces.is_some() => ("volume replace-copy", Some(&it.volume), Some(&it.node)),
+            Self::AddCopy(it) => ("volume add-copy", Some(&it.volume), Some(&it.node)),
+            Self::RemoveCopy(it) => ("volume remove-copy", Some(&it.volume), Some(&it.node)),
+            Self::MoveSite(it) => ("volume move-site", Some(&it.volume), Some(&it.node)),
+            Self::ConvertVolume(it) => ("volume convert", Some(&it.volume), None),
+            Self::EvacuateNode(it) => ("node evacuate", None, Some(&it.node)),
+            Self::CreateSnapshot(it) => ("snapshot create", Some(&it.volume), Some(&it.snapshot)),
+            Self::DeleteSnapshot(it) => ("snapshot delete", Some(&it.volume), Some(&it.snapshot)),
+            Self::Rollback(it) => ("snapshot rollback", Some(&it.volume), Some(&it.snapshot)),
+            Self::SetSchedule(it) => ("schedule create", Some(&it.volume), Some(it.job.name())),
+            Self::DeleteSchedule(it) => ("schedule delete", Some(&it.volume), Some(it.job.name())),
+            Self::CancelOperation(_) => ("operation cancel", None, None),
+        }
+    }
+}
+
+/// Names a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct SnapshotName {
+    /// The volume's name.
+    pub volume: String,
+    /// The snapshot's name.
+    pub snapshot: String,
+}
+
+/// Defines a pool on existing storage, or extends it to more nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct CreatePool {
+    /// The pool's name.
+    pub name: String,
+    /// The kind of storage and its location.
+    pub kind: PoolKind,
+    /// The nodes that have the storage. The default is all nodes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<String>,
+}
+
+/// Removes the definition of an empty pool.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct DeletePool {
+    /// The pool's name.
+    pub name: String,
+}
+
+/// Creates a blank volume, or a clone of a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct CreateVolume {
+    /// The volume's name.
+    pub name: String,
+    /// The size in bytes, which is rounded up to 4 KiB. The default for a clone is that of its snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<u64>,
+    /// The snapshot to clone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<SnapshotName>,
+    /// The pool. The default is the pool `default`, or for a clone that of its source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
+    /// The nodes for the copies. By default the cluster chooses them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<String>,
+    /// The number of copies. The default is one on each of `nodes`, or two.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copies: Option<usize>,
+    /// Follow the multi-copy rules even with two copies.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub multi_copy: bool,
+    /// The directory at which the Primary mounts the volume's file system.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mount: Option<String>,
+    /// The file system for `mount`: `ext4` or `xfs`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fs: Option<String>,
+    /// A virtual IP that follows the Primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vip: Option<String>,
+    /// Options of a `.res` file, such as `protocol`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub options: BTreeMap<String, String>,
+    /// Labels, which have no effect on the cluster.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+}
+
+/// Changes options and labels of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct SetVolume {
+    /// The volume's name.
+    pub volume: String,
+    /// Options of a `.res` file. An empty value restores the default.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub options: BTreeMap<String, String>,
+    /// Labels. An empty value removes one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+}
+
+/// Enlarges a volume and its file system.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct GrowVolume {
+    /// The volume's name.
+    pub volume: String,
+    /// The new size in bytes.
+    pub size: u64,
+}
+
+/// Deletes a volume with its data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct DeleteVolume {
+    /// The volume's name.
+    pub volume: String,
+    /// Leave the disks of the copies on their nodes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keep_disks: bool,
+    /// Continue although the volume is in use.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
+}
+
+/// Takes over a resource of the `.res` files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct AdoptVolume {
+    /// The resource's name.
+    pub volume: String,
+    /// The pool for snapshots and later disks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
+}
+
+/// Gives a node a new disk for a volume, and fills it from another copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ReplaceDisk {
+    /// The volume's name.
+    pub volume: String,
+    /// The node that gets the new disk.
+    pub node: String,
+    /// The pool of the new disk. The default is that of the old one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
+}
+
+/// Adds a copy or a diskless host, or moves a copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct AddCopy {
+    /// The volume's name.
+    pub volume: String,
+    /// The node that becomes a host.
+    pub node: String,
+    /// The pool. The default is that of the replaced copy, or of the volume.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
+    /// Begin a new site with a copy that no write waits for.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub asynchronous: bool,
+    /// Give the node no disk.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub diskless: bool,
+    /// A host of the site to join.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site_of: Option<String>,
+    /// The replication address. Port 0 means the volume's port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<SocketAddr>,
+    /// The node whose copy is removed when the new one has been filled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<String>,
+}
+
+/// Removes a copy with its disk, or a diskless host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct RemoveCopy {
+    /// The volume's name.
+    pub volume: String,
+    /// The host to remove.
+    pub node: String,
+}
+
+/// Serves a volume from another site.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct MoveSite {
+    /// The volume's name.
+    pub volume: String,
+    /// A host of the site that is to serve.
+    pub node: String,
+}
+
+/// Changes the replication rules of a volume with two copies.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ConvertVolume {
+    /// The volume's name.
+    pub volume: String,
+    /// Convert to the multi-copy rules. The default is the two-copy rules.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub multi_copy: bool,
+}
+
+/// Moves all copies away from a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct EvacuateNode {
+    /// The node that gives up its copies.
+    pub node: String,
+}
+
+/// Takes a snapshot on every copy at the same instant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct CreateSnapshot {
+    /// The volume's name.
+    pub volume: String,
+    /// The snapshot's name.
+    pub snapshot: String,
+    /// Labels, which have no effect on the cluster.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+}
+
+/// Deletes a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct DeleteSnapshot {
+    /// The volume's name.
+    pub volume: String,
+    /// The snapshot's name.
+    pub snapshot: String,
+}
+
+/// Returns a volume to a snapshot, and keeps its current data as a new snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct Rollback {
+    /// The volume's name.
+    pub volume: String,
+    /// The snapshot's name.
+    pub snapshot: String,
+    /// Continue although the volume is in use.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
+}
+
+/// Creates a schedule, or changes the given settings of one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct SetSchedule {
+    /// The volume's name.
+    pub volume: String,
+    /// The job to run.
+    pub job: Job,
+    /// The interval between two starts. A new schedule needs it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub every_seconds: Option<u64>,
+    /// How many snapshots or backups to keep.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep: Option<u32>,
+    /// The directory for backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
+}
+
+/// Stops running a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct DeleteSchedule {
+    /// The volume's name.
+    pub volume: String,
+    /// The job to stop running.
+    pub job: Job,
+}
+
+/// Ends an evacuation after its current volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct CancelOperation {
+    /// The operation's id.
+    pub id: Id,
+}

@@ -1,0 +1,41 @@
+//! The management API of shimai: requests, replies and a client for the admin socket.
+//!
+//! The command line, the HTTP interface and other programs all send a [`Request`], and get a [`Reply`] or an
+//! [`ApiError`]. Any member of a cluster answers.
+//!
+//! The JSON forms only grow. A daemon refuses a request with a field that it does not know, and a client ignores unknown
+//! fields of a reply. The Rust types can grow too, so other crates construct them with [`build!`].
+//!
+//! Not here: any decision (`shimai-cluster`), and the handlers (the daemon's `service`).
+
+pub mod action;
+mod client;
+mod error;
+mod id;
+mod notice;
+mod reply;
+mod request;
+pub mod socket;
+pub mod view;
+
+pub use action::Action;
+pub use client::{Client, ClientError};
+pub use error::ApiError;
+pub use id::{Id, InvalidId};
+pub use notice::{Described, Note, Warning};
+pub use reply::{Change, Progress, Reply};
+pub use request::{ChangeOptions, OperationQuery, PrepareRestore, Request, Selection, Watch};
+pub use shimai_model::error_kind::ErrorKind;
+
+/// Constructs a non-exhaustive struct like a literal whose other fields have their defaults, such as
+/// `build!(GrowVolume { volume, size: 1 << 30 })`.
+#[macro_export]
+macro_rules! build {
+    ($($name:ident)::+ { $($field:ident $(: $value:expr)?),+ $(,)? }) => {{
+        let mut built = <$($name)::+>::default();
+        $(built.$field = $crate::build!(@value $field $($value)?);)+
+        built
+    }};
+    (@value $field:ident) => { $field };
+    (@value $field:ident $value:expr) => { $value };
+}

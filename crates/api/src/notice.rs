@@ -1,0 +1,187 @@
+//! The notes and warnings of a change. Handlers return the facts, and only this file has the sentences.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Id;
+use crate::view::Job;
+use shimai_model::units::format_size;
+
+/// A note or a warning with its sentence, which a client can show without knowing the kind.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Described{T}")]
+#[non_exhaustive]
+pub struct Described<T> {
+    /// The kind and its fields.
+    #[serde(flatten)]
+    pub fact: T,
+    /// The sentence for people. Its wording can change.
+    pub message: String,
+}
+
+impl<T: fmt::Display> From<T> for Described<T> {
+    fn from(fact: T) -> Self {
+        Self { message: fact.to_string(), fact }
+    }
+}
+
+/// One thing that a change has done or found.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
+#[serde(tag = "kind", rename_all = "kebab-case", rename_all_fields = "kebab-case")]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the sentence of each variant describes it")]
+pub enum Note {
+    #[error("nothing was changed")]
+    Unchanged,
+    #[error("started the operation {id}; `shimai operation wait {id}` waits for it")]
+    Started { id: Id },
+    #[error("cancelled the operation {id}; a copy that is being moved still moves")]
+    Cancelled { id: Id },
+    #[error("pool {pool} is ready on {}", .nodes.join(", "))]
+    PoolReady { pool: String, nodes: Vec<String> },
+    #[error("deleted pool {pool}; its directory or volume group is unchanged")]
+    PoolDeleted { pool: String },
+    #[error("created the volume {volume} with {} on {}", format_size(*.size), .nodes.join(", "))]
+    VolumeCreated { volume: String, size: u64, nodes: Vec<String> },
+    #[error("the file system is XFS, because shimaid on {node} lacks CAP_SYS_RESOURCE to grow a mounted ext4")]
+    XfsChosen { node: String },
+    #[error("a resync is filling the copy on {node}")]
+    Resyncing { node: String },
+    #[error("served by {node} at {uri}")]
+    Served { node: String, uri: String },
+    #[error("mounted on {node} at {directory}")]
+    Mounted { node: String, directory: String },
+    #[error("network clients can only read {volume} while the cluster mounts it")]
+    ReadOnlyOverNetwork { volume: String },
+    #[error("the address {vip} is on {node}")]
+    AddressStarted { vip: String, node: String },
+    #[error("saved the options of {volume}, which its nodes now apply")]
+    OptionsSaved { volume: String },
+    #[error("saved the labels of {volume}")]
+    LabelsSaved { volume: String },
+    #[error("the size of {volume} is {}", format_size(*.size))]
+    VolumeSize { volume: String, size: u64 },
+    #[error("the file system on {directory} has grown too")]
+    FileSystemGrown { directory: String },
+    #[error("the file system of {volume} grows when it is mounted at {directory}")]
+    FileSystemGrowsLater { volume: String, directory: String },
+    #[error("rolled {volume} back to the snapshot {snapshot}")]
+    RolledBack { volume: String, snapshot: String },
+    #[error("the replaced data is in the snapshot {volume}@{snapshot}")]
+    ReplacedDataSaved { volume: String, snapshot: String },
+    #[error("{volume} has a new disk on {node}, which a resync is filling; `shimai status` shows the progress")]
+    DiskReplaced { volume: String, node: String },
+    #[error("kept the disk {path} on {node}")]
+    DiskKept { path: String, node: String },
+    #[error("deleted the volume {volume}")]
+    VolumeDeleted { volume: String },
+    #[error("{node} is still deleting its disks; its pool may be slow or hung")]
+    RemovalSlow { node: String },
+    #[error("{node} is offline, and deletes its disks when it returns")]
+    RemovalDeferred { node: String },
+    #[error("adopted {volume} on {}", .nodes.join(", "))]
+    Adopted { volume: String, nodes: Vec<String> },
+    #[error("the definition of {volume} in the .res files no longer has any effect, and you can remove it")]
+    DefinitionUnused { volume: String },
+    #[error("added {node} to {volume}; the change is completed when the volume has a Primary")]
+    HostAwaitsPrimary { node: String, volume: String },
+    #[error("moved the copy of {volume} from {old} to {node}")]
+    CopyMoved { volume: String, old: String, node: String },
+    #[error("added {node} to {volume} as a diskless host")]
+    DisklessHostAdded { node: String, volume: String },
+    #[error("added an asynchronous copy of {volume} on {node}")]
+    AsynchronousCopyAdded { volume: String, node: String },
+    #[error("added a copy of {volume} on {node}")]
+    CopyAdded { volume: String, node: String },
+    #[error("removed {node} from {volume}")]
+    HostRemoved { node: String, volume: String },
+    #[error("the copies of {volume} are on {}", .nodes.join(", "))]
+    Copies { volume: String, nodes: Vec<String> },
+    #[error("the site of {node} serves {volume}, and the other copies are asynchronous")]
+    SiteMoved { node: String, volume: String },
+    #[error("{volume} follows the two-copy rules again")]
+    ConvertedToPair { volume: String },
+    #[error("no volume of the cluster's log has {node} as a host")]
+    Evacuated { node: String },
+    #[error("created the snapshot {volume}@{snapshot}")]
+    SnapshotCreated { volume: String, snapshot: String },
+    #[error("  {node}: {uri}")]
+    SnapshotExported { node: String, uri: String },
+    #[error("{node} does not have the snapshot, because its copy is asynchronous")]
+    SnapshotSkipsAsynchronousCopy { node: String },
+    #[error("{node} does not have the snapshot: it was offline or not in sync, or see `shimai timeline`")]
+    SnapshotSkipsCopy { node: String },
+    #[error("created the {job} schedule of {volume}; its first run is at {first_run}")]
+    ScheduleCreated { job: Job, volume: String, first_run: String },
+    #[error("changed the {job} schedule of {volume}")]
+    ScheduleChanged { job: Job, volume: String },
+    #[error("deleted the {job} schedule of {volume}")]
+    ScheduleDeleted { job: Job, volume: String },
+    /// A kind that a later release has added.
+    #[error("unknown")]
+    #[serde(other)]
+    Unknown,
+}
+
+/// Something that needs an operator's attention, although the change has succeeded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
+#[serde(tag = "kind", rename_all = "kebab-case", rename_all_fields = "kebab-case")]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the sentence of each variant describes it")]
+pub enum Warning {
+    #[error("WARNING: the existing volume {volume} differs from the request in: {}", .settings.join(", "))]
+    VolumeDiffers { volume: String, settings: Vec<String> },
+    #[error("WARNING: --force overrides this: {user}")]
+    UserOverridden { user: String },
+    #[error(
+        "WARNING: the ext4 file system cannot grow while it is mounted, because shimaid on {node} lacks CAP_SYS_RESOURCE"
+    )]
+    FileSystemCannotGrow { node: String },
+    #[error("WARNING: rebuild-after has no effect while {volume} has several sites")]
+    RebuildHasNoEffect { volume: String },
+    #[error(
+        "WARNING: the copy on {node} is not in sync; check that TCP port {port} is open between the nodes, and run `shimai why {volume}` there"
+    )]
+    CopyNotInSync { node: String, port: u16, volume: String },
+    #[error("WARNING: {description}")]
+    PoolHazard { description: String, hazard: String },
+    #[error(
+        "WARNING: {node} shares the directory of pool {pool} with another node, so one failure can destroy both copies; give each node its own disk"
+    )]
+    PoolShared { node: String, pool: String },
+    #[error(
+        "WARNING: {directory} on {node} is not empty, and {volume} hides those files while it is mounted there; they are not replicated, so copy what you need into the volume"
+    )]
+    FilesHidden { directory: String, node: String, volume: String },
+    #[error(
+        "WARNING: {volume} on {node} has moved from the adopted disk {old} to {new} in pool {pool}; to use another pool, run `shimai volume replace-disk {volume} {node} --pool POOL`"
+    )]
+    AdoptedDiskLeft { volume: String, node: String, old: String, new: String, pool: String },
+    #[error("WARNING: {volume}: {fact}; {rule}")]
+    Votes { volume: String, fact: String, rule: String },
+    #[error("WARNING: the snapshot {volume}@{snapshot} was only on {node}, and is deleted")]
+    SnapshotLost { volume: String, snapshot: String, node: String },
+    #[error("WARNING: the snapshot {volume}@{snapshot} stays on {node} until the copies of {volume} have it")]
+    SnapshotStays { volume: String, snapshot: String, node: String },
+    #[error(
+        "WARNING: {node} is still a host of {resource}, which .res files define; to move that too, run `shimai volume adopt {resource}` first"
+    )]
+    ResourceNotEvacuated { node: String, resource: String },
+    /// A kind that a later release has added.
+    #[error("unknown")]
+    #[serde(other)]
+    Unknown,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warning_of_a_later_release_keeps_its_sentence() {
+        let warning: Described<Warning> = serde_json::from_str(r#"{"kind":"later","x":1,"message":"text"}"#).unwrap();
+        assert_eq!((warning.fact, warning.message.as_str()), (Warning::Unknown, "text"));
+    }
+}

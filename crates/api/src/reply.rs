@@ -1,0 +1,85 @@
+//! The replies to requests.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::view::{
+    HealthView, List, MemberView, OperationView, PoolView, ScheduleView, SnapshotView, StorageView, VolumeView,
+};
+use crate::{Described, Note, Warning};
+
+/// The result of a [`Request`](crate::Request).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Reply {
+    /// The result of a change.
+    Change(Box<Change>),
+    /// The selected members.
+    Nodes(List<MemberView>),
+    /// The selected pools.
+    Pools(List<PoolView>),
+    /// The selected volumes.
+    Volumes(List<VolumeView>),
+    /// The selected snapshots.
+    Snapshots(List<SnapshotView>),
+    /// The selected schedules.
+    Schedules(List<ScheduleView>),
+    /// The selected operations.
+    Operations(List<OperationView>),
+    /// One operation.
+    Operation(Box<OperationView>),
+    /// The health of the cluster.
+    Health(HealthView),
+    /// All pools and volumes.
+    Storage(StorageView),
+    /// A volume as `.res` text.
+    Definition(String),
+}
+
+/// The result of a change, with the objects as they are afterwards.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct Change {
+    /// Whether this request has changed anything.
+    pub changed: bool,
+    /// The operation that the request has started or joined.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operation: Option<OperationView>,
+    /// The volume that the request concerns, if it exists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<VolumeView>,
+    /// The snapshot that was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<SnapshotView>,
+    /// The schedule that was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<ScheduleView>,
+    /// The pool that was asked for, on each of its nodes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pools: Vec<PoolView>,
+    /// What was done.
+    pub notes: Vec<Described<Note>>,
+    /// What needs an operator's attention.
+    pub warnings: Vec<Described<Warning>>,
+}
+
+impl Change {
+    /// The notes and the warnings as a command prints them.
+    pub fn lines(&self) -> impl Iterator<Item = &str> {
+        let notes = self.notes.iter().map(|note| note.message.as_str());
+        notes.chain(self.warnings.iter().map(|warning| warning.message.as_str()))
+    }
+}
+
+/// What a request is waiting for.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Progress {
+    /// The current step, for people.
+    pub activity: String,
+    /// The completed share of that step, from 0 to 100.
+    pub percent: Option<f64>,
+}

@@ -1,0 +1,129 @@
+//! Members, operations and health.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{ApiError, Id};
+
+/// A node or an arbiter.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct MemberView {
+    /// The member's name.
+    pub name: String,
+    /// Whether the member only votes, and has no disks.
+    pub is_arbiter: bool,
+    /// Whether the member takes part in the cluster.
+    pub is_online: bool,
+    /// Whether the member is the Raft leader.
+    pub is_leader: bool,
+    /// The addresses at which the other members reach it.
+    pub addresses: Vec<String>,
+    /// The configured node attributes, such as `standby`.
+    pub attributes: BTreeMap<String, String>,
+    /// The volumes that have a copy or a diskless host on it.
+    pub volumes: Vec<String>,
+}
+
+/// A change that a caller has asked for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct OperationView {
+    /// The operation's id.
+    pub id: Id,
+    /// The command, such as `volume create`.
+    pub command: String,
+    /// The volume that it concerns.
+    pub volume: Option<String>,
+    /// The pool, node, snapshot or job that it concerns.
+    pub object: Option<String>,
+    /// The user who asked for it.
+    pub caller: String,
+    /// The idempotency key of the request.
+    pub key: Option<String>,
+    /// Whether it has ended, and how.
+    pub state: OperationState,
+    /// When it began.
+    pub started: u64,
+    /// When its end was recorded.
+    pub ended: Option<u64>,
+    /// Why it has failed.
+    pub error: Option<ApiError>,
+}
+
+/// Whether an operation has ended, and how.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum OperationState {
+    /// The nodes are working on it.
+    #[default]
+    Running,
+    /// The change is complete.
+    Succeeded,
+    /// The change was undone, cancelled or given up.
+    Failed,
+}
+
+impl OperationState {
+    /// The word in JSON and in the output of commands.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+impl fmt::Display for OperationState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+/// The health of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct HealthView {
+    /// The verdict.
+    pub status: HealthStatus,
+    /// The problems, most urgent first.
+    pub warnings: Vec<HealthProblem>,
+}
+
+/// The verdict on the cluster's health.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum HealthStatus {
+    /// There is no warning.
+    Ok,
+    /// There is a warning.
+    Degraded,
+    /// The member that replies has no quorum.
+    #[default]
+    NoQuorum,
+}
+
+/// One problem of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct HealthProblem {
+    /// A volume, a service, a member or the cluster.
+    pub subject: String,
+    /// A description of the problem.
+    pub fact: String,
+    /// Why it matters, or what causes it.
+    pub rule: String,
+    /// The command to run next.
+    pub command: String,
+}

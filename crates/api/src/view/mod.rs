@@ -1,0 +1,59 @@
+//! The objects of a cluster as callers see them. Sizes are in bytes, and times in seconds since 1970.
+
+mod cluster;
+mod pool;
+mod volume;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use self::cluster::{HealthProblem, HealthStatus, HealthView, MemberView, OperationState, OperationView};
+pub use self::pool::{PoolKind, PoolUsage, PoolView};
+pub use self::volume::{CopyView, Job, ScheduleView, SnapshotView, UserKind, UserView, VolumeState, VolumeView};
+
+/// The reply to a query for several objects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(rename = "{T}List")]
+#[non_exhaustive]
+pub struct List<T> {
+    /// The selected objects.
+    pub items: Vec<T>,
+    /// The version from which a watch can continue.
+    pub version: u64,
+    /// Whether the member has no quorum, so that the list may be out of date.
+    pub is_stale: bool,
+}
+
+/// All pools and volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct StorageView {
+    /// Each pool on each of its nodes.
+    pub pools: Vec<PoolView>,
+    /// The volumes by name.
+    pub volumes: Vec<VolumeView>,
+    /// The number of disks that their nodes have yet to delete.
+    pub pending_removals: usize,
+    /// Whether the member has no quorum, so that the view may be out of date.
+    pub is_stale: bool,
+    /// The version from which a watch can continue. It grows with each change, on all members alike.
+    pub version: u64,
+}
+
+impl StorageView {
+    /// Removes what a member without quorum cannot know.
+    pub fn mark_stale(&mut self) {
+        self.is_stale = true;
+        for volume in &mut self.volumes {
+            (volume.state, volume.primary) = (VolumeState::Unknown, None);
+        }
+    }
+
+    /// A list of objects that are as current as this view.
+    #[must_use]
+    pub fn list<T>(&self, items: Vec<T>) -> List<T> {
+        List { items, version: self.version, is_stale: self.is_stale }
+    }
+}
