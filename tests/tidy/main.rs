@@ -4,6 +4,7 @@
 //! that it finds an inserted fault.
 
 mod cluster_layers;
+mod daemon_layers;
 mod docs;
 mod files;
 mod layers;

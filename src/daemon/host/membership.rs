@@ -99,7 +99,7 @@ pub(in crate::daemon) async fn manager(node: &Node) -> Result<Arc<Manager>, Requ
 /// Returns the message that explains why this member's manager is not running.
 pub(in crate::daemon) fn no_manager_message(node: &Node) -> String {
     let unknown = "the manager of this node is not running, or is waiting to rejoin the cluster; see the daemon's log";
-    membership::alone_warning(node).or_else(|| node.store_error.get()).unwrap_or_else(|| unknown.to_owned())
+    alone_warning(node).or_else(|| node.store_error.get()).unwrap_or_else(|| unknown.to_owned())
 }
 
 /// Why the manager does not run, while it is waiting for its store.
