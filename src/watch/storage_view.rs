@@ -224,8 +224,8 @@ impl StorageView {
 
 impl PoolView {
     /// Stores the result of a measurement.
-    pub(crate) fn set_usage(&mut self, usage: Result<PoolUsage, String>) {
-        (self.usage, self.error) = (usage.as_ref().ok().cloned(), usage.err());
+    pub(crate) fn set_usage(&mut self, usage: Result<PoolUsage, impl std::fmt::Display>) {
+        (self.usage, self.error) = (usage.as_ref().ok().cloned(), usage.err().map(|error| error.to_string()));
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::cluster::catalog::CatalogError;
 use crate::manager::consensus::{CallError, MemberCall};
 use crate::manager::{Manager, ROLLOUT};
 
@@ -51,9 +52,9 @@ pub(in crate::daemon) async fn ask<Q: Serialize + Sync, R: DeserializeOwned>(
 }
 
 /// Replies to a call, or refuses it with a message.
-pub(in crate::daemon) fn reply<R: Serialize>(call: MemberCall, result: Result<R, String>) {
-    match result.and_then(|reply| serde_json::to_vec(&reply).map_err(|error| error.to_string())) {
+pub(in crate::daemon) fn reply<R: Serialize>(call: MemberCall, result: Result<R, CatalogError>) {
+    match result.and_then(|reply| serde_json::to_vec(&reply).map_err(|error| CatalogError::new(error.to_string()))) {
         Ok(body) => call.answer(body),
-        Err(why) => call.refuse(why),
+        Err(why) => call.refuse(why.message),
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use super::node::Node;
 use super::volume_definitions;
-use crate::cluster::catalog::CATALOG_LEVEL;
+use crate::cluster::catalog::{CATALOG_LEVEL, CatalogError};
 use crate::daemon::host::member_calls::reply;
 use crate::daemon::monitoring::health;
 use crate::daemon::resources::rollout::{ActiveRollouts, PhaseRequest};
@@ -83,21 +83,24 @@ fn dispatch(node: Arc<Node>, request: Request, call: MemberCall, rollouts: &mut 
         R::Rollout(phase) => rollouts.serve_call(Arc::clone(&node), phase, call),
         R::NbdPorts => in_task(async move { nbd_ports::send_table(&node, call).await }),
         R::Definition(name) => on_thread(move || call.answer(volume_definitions::reply(&node, &name))),
-        R::PoolUsage(pool) => on_thread(move || reply(call, pools::measure(&node, &pool))),
-        R::PoolSetup(setup) => on_thread(move || reply(call, setup.carry_out(&node))),
-        R::BackupDirectory(path) => on_thread(move || reply(call, schedules::check_directory(&path))),
+        R::PoolUsage(pool) => on_thread(move || reply(call, pools::measure(&node, &pool).map_err(Into::into))),
+        R::PoolSetup(setup) => on_thread(move || reply(call, setup.carry_out(&node).map_err(Into::into))),
+        R::BackupDirectory(path) => on_thread(move || reply(call, pools::check_writable(&path).map_err(Into::into))),
         R::CopyStatus(name) => in_task(async move {
-            reply(call, multi_copy::local_copy_status(&node, &name).await.map_err(|error| error.to_string()));
+            reply(
+                call,
+                multi_copy::local_copy_status(&node, &name).await.map_err(|error| CatalogError::new(error.to_string())),
+            );
         }),
         R::Warnings { includes_pools } => {
             in_task(async move { reply(call, Ok(health::local_warnings(&node, includes_pools).await)) })
         }
         R::VolumeStatus(name) => in_task(async move { reply(call, Ok(probe::local_status(&node, &name).await)) }),
-        R::VolumeUsers(name) => {
-            in_task(async move { reply(call, users::local(&node, &name).await.map_err(|error| error.message)) })
-        }
+        R::VolumeUsers(name) => in_task(async move { reply(call, users::local(&node, &name).await) }),
         R::VolumeHost(needs) => in_task(async move { reply(call, probe::local_host(Arc::clone(&node), needs).await) }),
-        R::VolumeAdopt(name) => in_task(async move { reply(call, adopt::local_copy(&node, &name).await) }),
+        R::VolumeAdopt(name) => {
+            in_task(async move { reply(call, adopt::local_copy(&node, &name).await.map_err(CatalogError::new)) })
+        }
     }
 }
 

@@ -148,7 +148,7 @@ pub(in crate::daemon) async fn measure_pools(
 async fn with_usage(manager: Arc<Manager>, mut pool: PoolView, limit: Duration) -> PoolView {
     let usage = if catalog::is_online(&manager.consensus().latest(), &pool.node) {
         let reply = timeout(limit, pools::usage_on(&manager, &pool.node, &pool.name)).await;
-        reply.unwrap_or_else(|_| Err("the node did not reply in time".to_owned()))
+        reply.map_or_else(|_| Err("the node did not reply in time".to_owned()), |it| it.map_err(|why| why.to_string()))
     } else {
         Err("the node is offline".to_owned())
     };

@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use nix::unistd::{AccessFlags, access};
 use tokio::task::JoinSet;
 
 pub(in crate::daemon) use self::snapshot_job::yield_to_rollback;
@@ -104,20 +103,6 @@ async fn check_directory_on_copies(manager: &Manager, volume: &str, directory: &
         checked.map_err(|why| CatalogError::new(format!("cannot schedule backups of {volume} on {node}: {why}")))?;
     }
     Ok(())
-}
-
-/// Fails unless `directory` exists and the daemon can write to it. It blocks.
-pub(in crate::daemon) fn check_directory(directory: &Path) -> Result<(), String> {
-    if !directory.is_dir() {
-        return Err(format!("{} is not an existing directory", directory.display()));
-    }
-    access(directory, AccessFlags::W_OK | AccessFlags::X_OK).map_err(|errno| match nix::unistd::geteuid().is_root() {
-        true => format!("cannot write {}: {}", directory.display(), std::io::Error::from(errno)),
-        false => format!(
-            "shimaid does not run as root and cannot write to {}; run `shimai run-as-root` on that node",
-            directory.display()
-        ),
-    })
 }
 
 /// Claims and runs the jobs that are due on this node, until the manager stops.
@@ -233,7 +218,9 @@ async fn take_backup(node: &Node, volume: &str, schedule: &Schedule) -> Result<S
     // The runtime waits for its blocking tasks when the daemon exits, but not for a thread.
     let thread = std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
         // `backup` would create a missing directory, although its file system may only be unmounted.
-        let output = check_directory(&directory).and_then(|()| process::run(&command).map_err(|it| it.to_string()));
+        let output = crate::daemon::storage::pools::check_writable(&directory)
+            .map_err(|it| it.to_string())
+            .and_then(|()| process::run(&command).map_err(|it| it.to_string()));
         drop(sender.send(output));
     });
     thread.map_err(|error| format!("cannot start a thread for the backup: {error}"))?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::risks::{Risk, hazards, warning_line};
-use super::{Backend, PoolStorage};
+use super::{Backend, PoolError, PoolStorage};
 use crate::cluster::catalog::{self, CatalogError, PoolCommand, PoolKind};
 use crate::cluster::commands::Hazard;
 use crate::control::Response;
@@ -56,8 +56,8 @@ pub(in crate::daemon) enum SetupState {
 
 impl SetupRequest {
     /// Performs the request on this node. It blocks.
-    pub(in crate::daemon) fn carry_out(self, node: &Node) -> Result<SetupState, String> {
-        let state = node.try_manager().ok_or("the cluster manager is not running")?.consensus().latest();
+    pub(in crate::daemon) fn carry_out(self, node: &Node) -> Result<SetupState, PoolError> {
+        let state = node.try_manager().ok_or(PoolError::NoManager)?.consensus().latest();
         let storage = PoolStorage::with_kind(node.state_dir(), state.catalog(), &self.pool, self.kind);
         let is_ready = match (storage.backend()?, self.action) {
             (_, SetupAction::Inspect) => return Ok(SetupState::Inspected(storage.risks(state.catalog(), node.name()))),
@@ -96,7 +96,7 @@ pub(super) async fn inspect(manager: Arc<Manager>, pool: String, kind: PoolKind,
 }
 
 /// Fails if a directory is on a replicated volume, which is mounted on only one node at a time.
-fn refuse_replicated(node: &Node, path: &Path) -> Result<(), String> {
+fn refuse_replicated(node: &Node, path: &Path) -> Result<(), PoolError> {
     let run_dir = std::fs::canonicalize(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned());
     let is_replicated = |layer: &device_stack::Layer| {
         ["nbd", "drbd"].iter().any(|kind| layer.name.starts_with(kind))
@@ -104,7 +104,7 @@ fn refuse_replicated(node: &Node, path: &Path) -> Result<(), String> {
     };
     let layers = path.ancestors().find(|it| it.exists()).map(device_stack::below).unwrap_or_default();
     match layers.iter().any(is_replicated) {
-        true => Err(format!("{} is on a replicated volume, but a pool needs a local disk", path.display())),
+        true => Err(PoolError::Replicated(path.to_owned())),
         false => Ok(()),
     }
 }

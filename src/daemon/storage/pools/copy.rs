@@ -7,7 +7,7 @@ use std::path::Path;
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
-use super::{MIB, failed};
+use super::{MIB, PoolError, failed};
 
 /// The number of bytes written between two flushes. A large backlog would delay the cluster log on the same disk.
 const UNFLUSHED_BYTES_MAX: u64 = 32 * MIB;
@@ -19,7 +19,7 @@ pub(super) fn copy(
     bytes: u64,
     reads_zeroes: bool,
     progress: &dyn Fn(u64) -> bool,
-) -> Result<(), String> {
+) -> Result<(), PoolError> {
     let reader = File::open(source).map_err(failed("open", source))?;
     let writer = File::options().write(true).open(target).map_err(failed("open", target))?;
     // Without this check, the missing end of a truncated file would look like a hole.
@@ -28,7 +28,7 @@ pub(super) fn copy(
     let (mut offset, mut unflushed) = (0, 0);
     while offset < bytes {
         if !progress(offset) {
-            return Err(format!("the copy to {} was cancelled", target.display()));
+            return Err(PoolError::CopyCancelled(target.to_owned()));
         }
         if reads_zeroes {
             offset = next_data(&reader, offset).map_or(bytes, |data| data.min(bytes));

@@ -15,7 +15,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{AccessFlags, access, geteuid};
 
-use super::{Backend, Contents, MIB, PoolStorage, check_room, copy, extended_bytes, failed, volume_label};
+use super::{Backend, Contents, MIB, PoolError, PoolStorage, check_room, copy, extended_bytes, failed, volume_label};
 use crate::cluster::catalog::{DEFAULT_POOL, Disk, DiskId, PoolUsage};
 use crate::engine::pool_file::{DEFAULT_DIRECTORY, MARKER, id_in_name};
 use crate::io::descriptor::Descriptor;
@@ -33,6 +33,17 @@ pub(super) fn default_path(state_dir: &Path) -> PathBuf {
     state_dir.join(DEFAULT_DIRECTORY)
 }
 
+/// Fails unless `directory` exists and the daemon can write to it. It blocks.
+pub(in crate::daemon) fn check_writable(directory: &Path) -> Result<(), PoolError> {
+    if !directory.is_dir() {
+        return Err(PoolError::NoDirectory(directory.to_owned()));
+    }
+    access(directory, AccessFlags::W_OK | AccessFlags::X_OK).map_err(|errno| match geteuid().is_root() {
+        true => failed("write", directory)(errno),
+        false => PoolError::DirectoryNeedsRoot(directory.to_owned()),
+    })
+}
+
 /// The space that stays free for the cluster log on a file system of `total` bytes.
 pub(super) fn reserve(total: u64) -> u64 {
     (total / 20).clamp(256 * MIB, 2048 * MIB)
@@ -46,36 +57,29 @@ pub(super) struct DirectoryPool<'a> {
 
 impl DirectoryPool<'_> {
     /// Checks that [`DirectoryPool::set_up`] can succeed, and returns whether it has been done. Changes nothing.
-    pub(super) fn check(&self) -> Result<bool, String> {
-        let path = self.path.display();
+    pub(super) fn check(&self) -> Result<bool, PoolError> {
         let existing = if self.path.exists() { self.path.as_path() } else { self.path.parent().unwrap_or(&self.path) };
         if !existing.is_dir() {
-            return Err(format!("{} is not an existing directory", existing.display()));
+            return Err(PoolError::NoDirectory(existing.to_owned()));
         }
         let resolve = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let resolved = resolve(existing).join(self.path.strip_prefix(existing).unwrap_or(Path::new("")));
         let state_dir = resolve(&self.storage.state_dir);
         let own = [state_dir.join("cluster"), state_dir.join("volumes"), resolve(&default_path(&state_dir))];
         if resolved == state_dir || own.iter().any(|it| resolved.starts_with(it)) {
-            return Err(format!("shimaid keeps its own files in {path}; choose another directory"));
+            return Err(PoolError::DaemonDirectory { path: self.path.clone() });
         }
-        access(existing, AccessFlags::W_OK | AccessFlags::X_OK).map_err(|errno| match geteuid().is_root() {
-            true => failed("write", existing)(errno),
-            false => format!(
-                "shimaid does not run as root and cannot write to {}; run `shimai run-as-root` on that node",
-                existing.display()
-            ),
-        })?;
+        check_writable(existing)?;
         match self.marked_name() {
             Some(other) if other != self.name && self.storage.kinds.contains_key(&other) => {
-                Err(format!("{path} is already the directory of pool {other}"))
+                Err(PoolError::DirectoryTaken { path: self.path.clone(), other })
             }
             marked => Ok(marked.is_some_and(|name| name == self.name)),
         }
     }
 
     /// Creates the directory if it is missing, and writes the marker file that identifies it as this pool.
-    pub(super) fn set_up(&self) -> Result<(), String> {
+    pub(super) fn set_up(&self) -> Result<(), PoolError> {
         if self.name == DEFAULT_POOL {
             return self.create_directory();
         }
@@ -91,7 +95,7 @@ impl DirectoryPool<'_> {
     }
 
     /// Removes this pool's marker. It stays while the directory has disks, which may belong to another cluster.
-    pub(super) fn unmark(&self) -> Result<(), String> {
+    pub(super) fn unmark(&self) -> Result<(), PoolError> {
         if fs::read_dir(&self.path).into_iter().flatten().flatten().any(|entry| disk_id(&entry).is_some()) {
             return Ok(());
         }
@@ -106,7 +110,7 @@ impl DirectoryPool<'_> {
         fs::read_to_string(self.path.join(MARKER)).ok().map(|text| text.trim().to_owned())
     }
 
-    fn create_directory(&self) -> Result<(), String> {
+    fn create_directory(&self) -> Result<(), PoolError> {
         if self.path.is_dir() {
             return Ok(());
         }
@@ -116,20 +120,15 @@ impl DirectoryPool<'_> {
         self.path.ancestors().skip(1).take(depth).try_for_each(sync)
     }
 
-    fn check_reachable(&self) -> Result<(), String> {
+    fn check_reachable(&self) -> Result<(), PoolError> {
         let marker = self.path.join(MARKER);
         if self.name == DEFAULT_POOL || marker.try_exists().map_err(failed("read", &marker))? {
             return Ok(());
         }
-        Err(format!(
-            "{} is missing; mount the pool's file system, or set up a new one with `shimai pool create {} --dir {}`",
-            marker.display(),
-            self.name,
-            self.path.display()
-        ))
+        Err(PoolError::NoMarker { marker, pool: self.name.to_owned(), path: self.path.clone() })
     }
 
-    pub(super) fn usage(&self) -> Result<PoolUsage, String> {
+    pub(super) fn usage(&self) -> Result<PoolUsage, PoolError> {
         self.check_reachable()?;
         // The default pool's directory is created with its first disk.
         let path = self.path.ancestors().find(|it| it.exists()).unwrap_or(&self.path);
@@ -191,7 +190,7 @@ impl DirectoryPool<'_> {
     }
 
     /// The space that the volumes of all pools on a file system can still consume.
-    fn promised_bytes(&self, file_system: Option<FileSystemId>, has_reflinks: bool) -> Result<u64, String> {
+    fn promised_bytes(&self, file_system: Option<FileSystemId>, has_reflinks: bool) -> Result<u64, PoolError> {
         let mut promised = 0_u64;
         for name in self.storage.kinds.keys() {
             let Ok(Backend::Directory(DirectoryPool { path, .. })) = self.storage.backend_of(name) else { continue };
@@ -216,7 +215,7 @@ impl DirectoryPool<'_> {
         self.file(disk).with_extension("img.partial")
     }
 
-    pub(super) fn exists(&self, disk: &Disk) -> Result<bool, String> {
+    pub(super) fn exists(&self, disk: &Disk) -> Result<bool, PoolError> {
         self.check_reachable()?;
         let path = self.file(disk);
         path.try_exists().map_err(failed("read", &path))
@@ -229,7 +228,7 @@ impl DirectoryPool<'_> {
         bytes: u64,
         contents: Contents<'_>,
         progress: &dyn Fn(u64) -> bool,
-    ) -> Result<PathBuf, String> {
+    ) -> Result<PathBuf, PoolError> {
         self.create_directory()?;
         let path = self.partial_file(disk);
         let source = match contents {
@@ -259,7 +258,7 @@ impl DirectoryPool<'_> {
     }
 
     /// Makes the partial file durable, and gives it its final name.
-    pub(super) fn finish(&self, disk: &Disk) -> Result<(), String> {
+    pub(super) fn finish(&self, disk: &Disk) -> Result<(), PoolError> {
         let partial = self.partial_file(disk);
         sync(&partial)?;
         if self.storage.snapshots.contains(&disk.id)
@@ -271,13 +270,13 @@ impl DirectoryPool<'_> {
     }
 
     /// Returns the path of a finished disk. It flushes the directory, because the rename may not be durable yet.
-    pub(super) fn finished_path(&self, disk: &Disk) -> Result<String, String> {
+    pub(super) fn finished_path(&self, disk: &Disk) -> Result<String, PoolError> {
         sync(&self.path)?;
         let path = self.file(disk).into_os_string();
-        path.into_string().map_err(|path| format!("the path {} is not valid UTF-8", path.display()))
+        path.into_string().map_err(|path| PoolError::NotUtf8(path.into()))
     }
 
-    pub(super) fn snapshot(&self, of: &Disk, new: &Disk) -> Result<String, String> {
+    pub(super) fn snapshot(&self, of: &Disk, new: &Disk) -> Result<String, PoolError> {
         if !self.exists(new)? {
             self.remove(new)?;
             let (source, partial) = (self.file(of), self.partial_file(new));
@@ -291,7 +290,7 @@ impl DirectoryPool<'_> {
         self.finished_path(new)
     }
 
-    pub(super) fn extend(&self, disk: &Disk, bytes: u64) -> Result<(), String> {
+    pub(super) fn extend(&self, disk: &Disk, bytes: u64) -> Result<(), PoolError> {
         self.check_reachable()?;
         let path = self.file(disk);
         let file = File::options().write(true).open(&path).map_err(failed("open", &path))?;
@@ -304,23 +303,19 @@ impl DirectoryPool<'_> {
         file.sync_all().map_err(failed("write", &path))
     }
 
-    pub(super) fn remove(&self, disk: &Disk) -> Result<(), String> {
+    pub(super) fn remove(&self, disk: &Disk) -> Result<(), PoolError> {
         self.check_reachable()?;
         for path in [self.partial_file(disk), self.file(disk)] {
             match fs::symlink_metadata(&path) {
                 Ok(found) if found.is_file() => {
                     if path == self.file(disk) && is_locked(&path) {
-                        let path = path.display();
-                        return Err(format!(
-                            "cannot remove {path}: a resource or another program has locked it; stop that first"
-                        ));
+                        return Err(PoolError::Locked { path });
                     }
                     remove_if_present(&path).map_err(failed("remove", &path))?;
                     sync(&self.path)?;
                 }
                 Ok(_) => {
-                    let path = path.display();
-                    return Err(format!("{path} is not the file that shimai created; remove or rename it by hand"));
+                    return Err(PoolError::ForeignFile { path });
                 }
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => return Err(failed("read", &path)(error)),
@@ -352,7 +347,7 @@ fn is_locked(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
 }
 
-fn create_new(path: &Path) -> Result<File, String> {
+fn create_new(path: &Path) -> Result<File, PoolError> {
     File::options().write(true).create_new(true).mode(0o600).open(path).map_err(failed("create", path))
 }
 
@@ -391,6 +386,6 @@ fn remove_if_present(path: &Path) -> io::Result<()> {
 }
 
 /// Flushes a file or a directory.
-fn sync(path: &Path) -> Result<(), String> {
+fn sync(path: &Path) -> Result<(), PoolError> {
     File::open(path).and_then(|file| file.sync_all()).map_err(failed("write", path))
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::lvm_report::{self, LogicalVolume};
-use super::{Contents, MIB, check_room, copy, extended_bytes, failed, volume_label};
+use super::{Contents, MIB, PoolError, check_room, copy, extended_bytes, failed, volume_label};
 use crate::cluster::catalog::{Disk, PoolUsage};
 use crate::io::process::{self, Command, Exit};
 use crate::metadata::METADATA_BLOCK_BYTES;
@@ -29,12 +29,12 @@ pub(super) struct LvmPool<'a> {
 }
 
 impl LvmPool<'_> {
-    pub(super) fn usage(&self) -> Result<PoolUsage, String> {
+    pub(super) fn usage(&self) -> Result<PoolUsage, PoolError> {
         self.measure(true)
     }
 
     /// Measures the pool. An inactive thin pool is activated if `may_activate`, and is an error otherwise.
-    pub(super) fn measure(&self, may_activate: bool) -> Result<PoolUsage, String> {
+    pub(super) fn measure(&self, may_activate: bool) -> Result<PoolUsage, PoolError> {
         let mut usage = PoolUsage::default();
         let Some(thin_pool) = self.thin_pool else {
             let group = lvm_report::group(&report("vgs", lvm_report::GROUP_COLUMNS, &[self.group])?)?;
@@ -45,7 +45,7 @@ impl LvmPool<'_> {
         let mut found = self.thin_pool_report(thin_pool)?;
         if found.used_percent.is_none() && !found.has_failed {
             if !may_activate {
-                return Err(format!("the thin pool {} is not active", self.qualified(thin_pool)));
+                return Err(PoolError::ThinPoolInactive { name: self.qualified(thin_pool) });
             }
             lvm(&["lvchange", "--activate", "y", &self.qualified(thin_pool)])?;
             found = self.thin_pool_report(thin_pool)?;
@@ -59,21 +59,18 @@ impl LvmPool<'_> {
         Ok(usage)
     }
 
-    fn thin_pool_report(&self, thin_pool: &str) -> Result<LogicalVolume, String> {
+    fn thin_pool_report(&self, thin_pool: &str) -> Result<LogicalVolume, PoolError> {
         let name = self.qualified(thin_pool);
         let found = lvm_report::logical_volumes(&report("lvs", lvm_report::VOLUME_COLUMNS, &[&name])?)?;
-        found.into_iter().find(|it| it.is_thin_pool).ok_or_else(|| format!("{name} is not a thin pool"))
+        found.into_iter().find(|it| it.is_thin_pool).ok_or(PoolError::NotThinPool { name })
     }
 
     /// Fails unless the pool can take `bytes` more. A thin pool may be overcommitted until it is nearly full, unless it
     /// skips zeroing: a resync then allocates the whole disk.
-    fn check_room(&self, bytes: u64) -> Result<PoolUsage, String> {
+    fn check_room(&self, bytes: u64) -> Result<PoolUsage, PoolError> {
         let usage = self.usage()?;
         if usage.is_thin && usage.used_percent >= THIN_PERCENT_MAX {
-            let (name, percent) = (self.name, usage.used_percent);
-            return Err(format!(
-                "the thin pool of {name} is {percent}% full; extend it with lvextend, or delete snapshots"
-            ));
+            return Err(PoolError::ThinPoolFull { name: self.name.to_owned(), percent: usage.used_percent });
         }
         if !usage.reads_zeroes {
             check_room(self.name, usage.free, bytes)?;
@@ -95,22 +92,21 @@ impl LvmPool<'_> {
     }
 
     /// Lists the finished and the partial volume of a disk, as far as they exist.
-    fn volumes_of(&self, disk: &Disk) -> Result<Vec<LogicalVolume>, String> {
+    fn volumes_of(&self, disk: &Disk) -> Result<Vec<LogicalVolume>, PoolError> {
         let selection = format!("lv_name=\"{}\" || lv_name=\"{}\"", volume_name(disk), partial_name(disk));
         let output = report("lvs", lvm_report::VOLUME_COLUMNS, &["--select", &selection, self.group])?;
         let volumes = lvm_report::logical_volumes(&output)?;
         if let Some(foreign) = volumes.iter().find(|it| !it.tags.contains(&tag(disk))) {
-            let name = self.qualified(&foreign.name);
-            return Err(format!("{name} is not the logical volume that shimai created; remove or rename it by hand"));
+            return Err(PoolError::ForeignVolume { name: self.qualified(&foreign.name) });
         }
         Ok(volumes)
     }
 
-    fn finished_volume(&self, disk: &Disk) -> Result<Option<LogicalVolume>, String> {
+    fn finished_volume(&self, disk: &Disk) -> Result<Option<LogicalVolume>, PoolError> {
         Ok(self.volumes_of(disk)?.into_iter().find(|it| it.name == volume_name(disk)))
     }
 
-    pub(super) fn exists(&self, disk: &Disk) -> Result<bool, String> {
+    pub(super) fn exists(&self, disk: &Disk) -> Result<bool, PoolError> {
         self.finished_volume(disk).map(|found| found.is_some())
     }
 
@@ -121,7 +117,7 @@ impl LvmPool<'_> {
         bytes: u64,
         contents: Contents<'_>,
         progress: &dyn Fn(u64) -> bool,
-    ) -> Result<PathBuf, String> {
+    ) -> Result<PathBuf, PoolError> {
         let is_snapshot = self.thin_pool.is_some()
             && matches!(contents, Contents::CopyOf { disk: source, .. } if source.pool == disk.pool);
         let reads_zeroes = self.check_room(if is_snapshot { 0 } else { bytes })?.reads_zeroes;
@@ -153,21 +149,21 @@ impl LvmPool<'_> {
     }
 
     /// Makes the partial volume durable, and gives it its final name.
-    pub(super) fn finish(&self, disk: &Disk) -> Result<(), String> {
+    pub(super) fn finish(&self, disk: &Disk) -> Result<(), PoolError> {
         flush(&self.device(&partial_name(disk)))?;
         lvm(&["lvrename", self.group, &partial_name(disk), &volume_name(disk)]).map(drop)
     }
 
     /// Returns the path of a finished disk, which is activated if necessary.
-    pub(super) fn finished_path(&self, disk: &Disk) -> Result<String, String> {
+    pub(super) fn finished_path(&self, disk: &Disk) -> Result<String, PoolError> {
         self.activate(disk)?;
         Ok(self.device(&volume_name(disk)).display().to_string())
     }
 
     /// Takes a thin snapshot. Writes are paused meanwhile, so it runs a single command, and does not activate the result.
-    pub(super) fn snapshot(&self, of: &Disk, new: &Disk) -> Result<String, String> {
+    pub(super) fn snapshot(&self, of: &Disk, new: &Disk) -> Result<String, PoolError> {
         if self.thin_pool.is_none() {
-            return Err(format!("pool {} has no thin snapshots", self.name));
+            return Err(PoolError::NoThinSnapshots { pool: self.name.to_owned() });
         }
         // With `--buffered`, acknowledged writes may still be in the page cache.
         flush(&self.device(&volume_name(of)))?;
@@ -186,14 +182,14 @@ impl LvmPool<'_> {
             &origin,
         ]);
         match created {
-            Err(error) if self.exists(new) != Ok(true) => Err(error),
+            Err(error) if !self.exists(new).unwrap_or(false) => Err(error),
             _ => Ok(self.device(&name).display().to_string()),
         }
     }
 
-    pub(super) fn extend(&self, disk: &Disk, bytes: u64) -> Result<(), String> {
+    pub(super) fn extend(&self, disk: &Disk, bytes: u64) -> Result<(), PoolError> {
         let name = self.qualified(&volume_name(disk));
-        let current = self.finished_volume(disk)?.ok_or_else(|| format!("the logical volume {name} is missing"))?.bytes;
+        let current = self.finished_volume(disk)?.ok_or_else(|| PoolError::MissingVolume { name: name.clone() })?.bytes;
         if let Some(bytes) = extended_bytes(current, bytes) {
             self.check_room(bytes - current)?;
             lvm(&["lvextend", "--size", &format!("{bytes}b"), &name])?;
@@ -201,7 +197,7 @@ impl LvmPool<'_> {
         Ok(())
     }
 
-    pub(super) fn activate(&self, disk: &Disk) -> Result<(), String> {
+    pub(super) fn activate(&self, disk: &Disk) -> Result<(), PoolError> {
         let name = volume_name(disk);
         if !self.device(&name).exists() {
             lvm(&["lvchange", "--activate", "y", "--ignoreactivationskip", &self.qualified(&name)])?;
@@ -209,7 +205,7 @@ impl LvmPool<'_> {
         Ok(())
     }
 
-    pub(super) fn remove(&self, disk: &Disk) -> Result<(), String> {
+    pub(super) fn remove(&self, disk: &Disk) -> Result<(), PoolError> {
         for volume in self.volumes_of(disk)? {
             if self.thin_pool.is_none() {
                 // This fails for an inactive volume, which is no reason to keep it.
@@ -235,48 +231,48 @@ fn tag(disk: &Disk) -> String {
 }
 
 /// Overwrites a range of a device with zeroes, unless another program has claimed the device.
-fn zero(device: &Path, offset: u64, bytes: u64) -> Result<(), String> {
+fn zero(device: &Path, offset: u64, bytes: u64) -> Result<(), PoolError> {
     let file = File::options().write(true).custom_flags(libc::O_EXCL).open(device).map_err(failed("open", device))?;
     file.write_all_at(&vec![0; bytes as usize], offset).and_then(|()| file.sync_data()).map_err(failed("write", device))
 }
 
 /// Erases the superblock at the end of a device, if it has one. Otherwise a volume that later grows into these extents
 /// could find a second superblock at its new end.
-fn erase_superblock(device: &Path, bytes: u64) -> Result<(), String> {
+fn erase_superblock(device: &Path, bytes: u64) -> Result<(), PoolError> {
     let (mut block, offset) = ([0; METADATA_BLOCK_BYTES], bytes.saturating_sub(METADATA_BLOCK_BYTES as u64));
     File::open(device).and_then(|file| file.read_exact_at(&mut block, offset)).map_err(failed("read", device))?;
     if UnverifiedSuperblock::is_metadata(&block) { zero(device, offset, block.len() as u64) } else { Ok(()) }
 }
 
-fn flush(device: &Path) -> Result<(), String> {
+fn flush(device: &Path) -> Result<(), PoolError> {
     File::open(device).and_then(|file| file.sync_data()).map_err(failed("write", device))
 }
 
 /// Runs a reporting command, with sizes in bytes.
-fn report(command: &str, columns: &str, arguments: &[&str]) -> Result<Vec<u8>, String> {
+fn report(command: &str, columns: &str, arguments: &[&str]) -> Result<Vec<u8>, PoolError> {
     lvm(&[&[command, "--reportformat", "json", "--units", "b", "--nosuffix", "--options", columns], arguments].concat())
 }
 
 /// Runs an LVM command, and returns its standard output.
-fn lvm(arguments: &[&str]) -> Result<Vec<u8>, String> {
+fn lvm(arguments: &[&str]) -> Result<Vec<u8>, PoolError> {
     if !nix::unistd::geteuid().is_root() {
-        return Err("LVM needs root, but shimaid does not run as root; run `shimai run-as-root` on that node".into());
+        return Err(PoolError::LvmNeedsRoot);
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
     let program = directories.map(|directory| directory.join("lvm")).find(|program| program.is_file());
-    let program = program.ok_or("the program lvm is missing; install the package lvm2")?;
+    let program = program.ok_or(PoolError::LvmMissing)?;
     let line = std::iter::once(program.into_os_string()).chain(arguments.iter().map(std::ffi::OsString::from));
     let command = Command::new(line, COMMAND_TIMEOUT).variable("LC_ALL", "C").variable("LVM_SUPPRESS_FD_WARNINGS", "1");
-    let result = process::run(&command).map_err(|error| error.to_string())?;
-    let name = arguments[0];
+    let result = process::run(&command)?;
+    let name = arguments[0].to_owned();
     match result.exit {
         Exit::Code(0) => Ok(result.output),
-        Exit::Deadline => Err(format!("`lvm {name}` did not finish within {} seconds", COMMAND_TIMEOUT.as_secs())),
+        Exit::Deadline => Err(PoolError::LvmTimedOut { name, limit: COMMAND_TIMEOUT }),
         Exit::Code(_) | Exit::Signal(_) => {
             // Newer versions put the errors of a report into its JSON output.
             let text = String::from_utf8_lossy(if result.errors.is_empty() { &result.output } else { &result.errors });
-            Err(format!("`lvm {name}` failed: {}", text.split_whitespace().collect::<Vec<_>>().join(" ")))
+            Err(PoolError::LvmFailed { name, output: text.split_whitespace().collect::<Vec<_>>().join(" ") })
         }
     }
 }

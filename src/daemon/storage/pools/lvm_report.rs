@@ -31,6 +31,22 @@ pub(super) struct VolumeGroup {
     pub(super) free_bytes: u64,
 }
 
+/// What is wrong with a report.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::daemon) enum ReportError {
+    #[error("LVM's report is not the expected JSON: {error}")]
+    Json {
+        #[source]
+        error: serde_json::Error,
+    },
+    #[error("LVM's report has {0} volume groups instead of one")]
+    GroupCount(usize),
+    #[error("LVM's report lacks the field {name}")]
+    Missing { name: String },
+    #[error("LVM's report has the invalid value {text:?} for {name}")]
+    Invalid { name: String, text: String },
+}
+
 type Row = BTreeMap<String, String>;
 
 #[derive(Deserialize)]
@@ -38,7 +54,7 @@ struct Output {
     report: Vec<BTreeMap<String, Vec<Row>>>,
 }
 
-pub(super) fn logical_volumes(output: &[u8]) -> Result<Vec<LogicalVolume>, String> {
+pub(super) fn logical_volumes(output: &[u8]) -> Result<Vec<LogicalVolume>, ReportError> {
     let parse = |row: &Row| {
         // The positions are described under "NOTES" in lvs(8).
         let attributes = column(row, "lv_attr")?.as_bytes();
@@ -55,41 +71,40 @@ pub(super) fn logical_volumes(output: &[u8]) -> Result<Vec<LogicalVolume>, Strin
     rows(output, "lv")?.iter().map(parse).collect()
 }
 
-pub(super) fn group(output: &[u8]) -> Result<VolumeGroup, String> {
+pub(super) fn group(output: &[u8]) -> Result<VolumeGroup, ReportError> {
     match &rows(output, "vg")?[..] {
         [row] => Ok(VolumeGroup { bytes: bytes(row, "vg_size")?, free_bytes: bytes(row, "vg_free")? }),
-        rows => Err(format!("LVM's report has {} volume groups instead of one", rows.len())),
+        rows => Err(ReportError::GroupCount(rows.len())),
     }
 }
 
-fn rows(output: &[u8], table: &str) -> Result<Vec<Row>, String> {
-    let output: Output =
-        serde_json::from_slice(output).map_err(|error| format!("LVM's report is not the expected JSON: {error}"))?;
+fn rows(output: &[u8], table: &str) -> Result<Vec<Row>, ReportError> {
+    let output: Output = serde_json::from_slice(output).map_err(|error| ReportError::Json { error })?;
     output.report.into_iter().find_map(|mut tables| tables.remove(table)).ok_or_else(|| missing(table))
 }
 
-fn column<'a>(row: &'a Row, name: &str) -> Result<&'a str, String> {
+fn column<'a>(row: &'a Row, name: &str) -> Result<&'a str, ReportError> {
     row.get(name).map(|value| value.trim()).ok_or_else(|| missing(name))
 }
 
-fn bytes(row: &Row, name: &str) -> Result<u64, String> {
+fn bytes(row: &Row, name: &str) -> Result<u64, ReportError> {
     let text = column(row, name)?;
     text.parse().map_err(|_| invalid(name, text))
 }
 
-fn percent(row: &Row, name: &str) -> Result<Option<f64>, String> {
+fn percent(row: &Row, name: &str) -> Result<Option<f64>, ReportError> {
     match column(row, name)? {
         "" => Ok(None),
         text => text.parse().ok().filter(|it| (0.0..=100.0).contains(it)).map(Some).ok_or_else(|| invalid(name, text)),
     }
 }
 
-fn missing(name: &str) -> String {
-    format!("LVM's report lacks the field {name}")
+fn missing(name: &str) -> ReportError {
+    ReportError::Missing { name: name.to_owned() }
 }
 
-fn invalid(name: &str, text: &str) -> String {
-    format!("LVM's report has the invalid value {text:?} for {name}")
+fn invalid(name: &str, text: &str) -> ReportError {
+    ReportError::Invalid { name: name.to_owned(), text: text.to_owned() }
 }
 
 #[cfg(test)]
@@ -121,14 +136,14 @@ mod tests {
 
     #[test]
     fn malformed_report_is_refused_with_the_field() {
-        let error = |output: &[u8]| logical_volumes(output).unwrap_err();
+        let error = |output: &[u8]| logical_volumes(output).unwrap_err().to_string();
         assert!(error(&report("t", "4.00m", "")).contains("\"4.00m\" for lv_size"));
         assert!(error(&report("t", "1", "12,50")).contains("\"12,50\" for data_percent"));
         assert!(error(&report("t", "1", "NaN")).contains("data_percent"));
         assert!(error(br#"{"report": [{"lv": [{}]}]}"#).contains("lacks the field lv_attr"));
         // An empty list would mean that a disk is gone.
         assert!(error(br#"{"report": []}"#).contains("lacks the field lv"));
-        assert!(group(br#"{"report": [{"vg": []}]}"#).unwrap_err().contains("0 volume groups"));
+        assert!(group(br#"{"report": [{"vg": []}]}"#).unwrap_err().to_string().contains("0 volume groups"));
     }
 
     #[test]

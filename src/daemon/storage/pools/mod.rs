@@ -12,6 +12,7 @@
 mod commands;
 mod copy;
 mod directory;
+mod error;
 mod lvm;
 mod lvm_report;
 mod responsiveness;
@@ -24,20 +25,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use self::directory::DirectoryPool;
+use self::error::failed;
 use self::lvm::LvmPool;
 use crate::cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, PoolUsage, Snapshot};
-use crate::control::split_brain::size;
 use crate::engine::offline::INITIAL_STRIPING;
 use crate::metadata::layout::Striping;
 
 pub(in crate::daemon) use self::commands::{SetupRequest, TOPIC as SETUP_TOPIC, perform};
+pub(in crate::daemon) use self::directory::check_writable;
+pub(in crate::daemon) use self::error::PoolError;
 pub(in crate::daemon) use self::responsiveness::{HungPool, PoolCalls, RESPONSE_TIMEOUT};
 pub(in crate::daemon) use self::risks::{hazards, warning_line};
 pub(in crate::daemon) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_usage, measure, usage_on};
 
 const MIB: u64 = 1 << 20;
 
-/// The storage of one pool on this node. All methods block, and their errors are whole sentences.
+/// The storage of one pool on this node. All methods block.
 #[derive(Clone, Debug)]
 pub(in crate::daemon) struct PoolStorage {
     name: String,
@@ -77,8 +80,8 @@ macro_rules! on_backend {
 
 impl PoolStorage {
     /// Looks up a pool in the catalog. It does not access the storage.
-    pub(in crate::daemon) fn open(state_dir: &Path, catalog: &Catalog, pool: &str) -> Result<Self, String> {
-        let kind = catalog.pool_kind(pool).ok_or_else(|| format!("there is no pool {pool}"))?;
+    pub(in crate::daemon) fn open(state_dir: &Path, catalog: &Catalog, pool: &str) -> Result<Self, PoolError> {
+        let kind = catalog.pool_kind(pool).ok_or_else(|| PoolError::Unknown { pool: pool.to_owned() })?;
         Ok(Self::with_kind(state_dir, catalog, pool, kind))
     }
 
@@ -93,35 +96,32 @@ impl PoolStorage {
         Self { name: pool.to_owned(), state_dir, kinds, snapshots }
     }
 
-    fn backend(&self) -> Result<Backend<'_>, String> {
+    fn backend(&self) -> Result<Backend<'_>, PoolError> {
         self.backend_of(&self.name)
     }
 
-    fn backend_of<'a>(&'a self, name: &'a str) -> Result<Backend<'a>, String> {
+    fn backend_of<'a>(&'a self, name: &'a str) -> Result<Backend<'a>, PoolError> {
         let directory = |path| Ok(Backend::Directory(DirectoryPool { storage: self, name, path }));
         match self.kinds.get(name) {
             Some(PoolKind::Default) => directory(directory::default_path(&self.state_dir)),
             Some(PoolKind::Directory { path }) => directory(path.into()),
             Some(PoolKind::Lvm { group }) => Ok(Backend::Lvm(LvmPool { name, group, thin_pool: None })),
             Some(PoolKind::LvmThin { group, pool }) => Ok(Backend::Lvm(LvmPool { name, group, thin_pool: Some(pool) })),
-            Some(_) => Err(format!("pool {name} needs a newer version of shimai on this node")),
-            None => Err(format!("there is no pool {name}")),
+            Some(_) => Err(PoolError::UnknownKind { name: name.to_owned() }),
+            None => Err(PoolError::Unknown { pool: name.to_owned() }),
         }
     }
 
     /// Returns the backend, or an error if shimai did not create `disk` in this pool.
-    fn backend_owning(&self, disk: &Disk) -> Result<Backend<'_>, String> {
+    fn backend_owning(&self, disk: &Disk) -> Result<Backend<'_>, PoolError> {
         if disk.pool.as_ref() != Some(&self.name) {
-            return Err(format!(
-                "the disk {} was not created in pool {}, so it is left unchanged",
-                disk.path, self.name
-            ));
+            return Err(PoolError::OtherPool { path: disk.path.clone(), pool: self.name.clone() });
         }
         self.backend()
     }
 
     /// Prepares the pool for use on this node.
-    pub(in crate::daemon) fn set_up(&self) -> Result<(), String> {
+    pub(in crate::daemon) fn set_up(&self) -> Result<(), PoolError> {
         match self.backend()? {
             Backend::Directory(pool) => pool.set_up(),
             Backend::Lvm(pool) => pool.usage().map(drop),
@@ -129,12 +129,12 @@ impl PoolStorage {
     }
 
     /// Measures the pool's size and free space.
-    pub(in crate::daemon) fn usage(&self) -> Result<PoolUsage, String> {
+    pub(in crate::daemon) fn usage(&self) -> Result<PoolUsage, PoolError> {
         on_backend!(self.backend()?, pool => pool.usage())
     }
 
     /// Like [`PoolStorage::usage`], for monitoring. It leaves a thin pool inactive, because that may be under repair.
-    fn passive_usage(&self) -> Result<PoolUsage, String> {
+    fn passive_usage(&self) -> Result<PoolUsage, PoolError> {
         match self.backend()? {
             Backend::Directory(pool) => pool.usage(),
             Backend::Lvm(pool) => pool.measure(false),
@@ -142,7 +142,7 @@ impl PoolStorage {
     }
 
     /// Whether the finished disk exists. Fails if the pool is unreachable.
-    pub(in crate::daemon) fn exists(&self, disk: &Disk) -> Result<bool, String> {
+    pub(in crate::daemon) fn exists(&self, disk: &Disk) -> Result<bool, PoolError> {
         if disk.pool.is_none() {
             return Path::new(&disk.path).try_exists().map_err(failed("read", Path::new(&disk.path)));
         }
@@ -153,14 +153,14 @@ impl PoolStorage {
     ///
     /// `progress` receives the number of bytes copied, and cancels the build by returning false. `prepare` receives the
     /// path of the partial disk once that has its contents. A failed build frees the partial disk if it can.
-    pub(in crate::daemon) fn build(
+    pub(in crate::daemon) fn build<E: From<PoolError>>(
         &self,
         disk: &Disk,
         bytes: u64,
         contents: Contents<'_>,
         progress: &dyn Fn(u64) -> bool,
-        prepare: &mut dyn FnMut(&Path) -> Result<(), String>,
-    ) -> Result<String, String> {
+        prepare: &mut dyn FnMut(&Path) -> Result<(), E>,
+    ) -> Result<String, E> {
         let backend = self.backend_owning(disk)?;
         if !self.exists(disk)? {
             if let Contents::CopyOf { disk: source, .. } = contents {
@@ -168,29 +168,29 @@ impl PoolStorage {
             }
             on_backend!(&backend, pool => {
                 pool.remove(disk)?;
-                let built = pool.create_partial(disk, bytes, contents, progress).and_then(|path| prepare(&path));
+                let built = pool.create_partial(disk, bytes, contents, progress).map_err(E::from).and_then(|path| prepare(&path));
                 // If this removal fails too, the disk's tombstone repeats it.
                 built.inspect_err(|_| drop(pool.remove(disk)))?;
                 pool.finish(disk)?;
             });
         }
-        on_backend!(&backend, pool => pool.finished_path(disk))
+        Ok(on_backend!(&backend, pool => pool.finished_path(disk))?)
     }
 
     /// Takes an immediate snapshot of the disk `of`, and returns its path. The pool must have fast snapshots. Call
     /// [`PoolStorage::activate`] before opening the snapshot. In a directory, writes to `of` can wait for seconds.
-    pub(in crate::daemon) fn snapshot(&self, of: &Disk, new: &Disk) -> Result<String, String> {
+    pub(in crate::daemon) fn snapshot(&self, of: &Disk, new: &Disk) -> Result<String, PoolError> {
         self.backend_owning(of)?;
         on_backend!(self.backend_owning(new)?, pool => pool.snapshot(of, new))
     }
 
     /// Grows a disk to at least `bytes`.
-    pub(in crate::daemon) fn extend(&self, disk: &Disk, bytes: u64) -> Result<(), String> {
+    pub(in crate::daemon) fn extend(&self, disk: &Disk, bytes: u64) -> Result<(), PoolError> {
         on_backend!(self.backend_owning(disk)?, pool => pool.extend(disk, bytes))
     }
 
     /// Prepares a disk in any pool for use: activates a logical volume, or restores the reservation of a file.
-    pub(in crate::daemon) fn activate(&self, disk: &Disk) -> Result<(), String> {
+    pub(in crate::daemon) fn activate(&self, disk: &Disk) -> Result<(), PoolError> {
         match disk.pool.as_deref().map(|pool| self.backend_of(pool)).transpose()? {
             Some(Backend::Lvm(pool)) => pool.activate(disk),
             Some(Backend::Directory(pool)) => {
@@ -204,7 +204,7 @@ impl PoolStorage {
     }
 
     /// Deletes a disk, whether finished or partial.
-    pub(in crate::daemon) fn remove(&self, disk: &Disk) -> Result<(), String> {
+    pub(in crate::daemon) fn remove(&self, disk: &Disk) -> Result<(), PoolError> {
         on_backend!(self.backend_owning(disk)?, pool => pool.remove(disk))
     }
 }
@@ -236,14 +236,9 @@ fn volume_label(disk: &Disk, is_allowed: impl Fn(char) -> bool) -> String {
     disk.volume.chars().take(32).map(|it| if it.is_ascii_alphanumeric() || is_allowed(it) { it } else { '-' }).collect()
 }
 
-fn check_room(pool: &str, free: u64, needed: u64) -> Result<(), String> {
+fn check_room(pool: &str, free: u64, needed: u64) -> Result<(), PoolError> {
     if needed > free {
-        return Err(format!("pool {pool} has {} free, but {} are needed", size(free), size(needed)));
+        return Err(PoolError::NoRoom { pool: pool.to_owned(), free, needed });
     }
     Ok(())
-}
-
-/// Returns a function that turns an I/O error into a sentence.
-fn failed<E: Into<std::io::Error>>(action: &str, path: &Path) -> impl Fn(E) -> String {
-    move |error| format!("cannot {action} {}: {}", path.display(), error.into())
 }

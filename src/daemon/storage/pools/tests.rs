@@ -42,7 +42,7 @@ impl Fixture {
             fs::File::options().write(true).open(path).unwrap().write_all_at(&[byte; 4096], MIB).unwrap();
             Ok(())
         };
-        disk.path = self.storage.build(&disk, 4 * MIB, Contents::Blank, &|_| true, &mut prepare).unwrap();
+        disk.path = self.storage.build::<PoolError>(&disk, 4 * MIB, Contents::Blank, &|_| true, &mut prepare).unwrap();
         disk
     }
 }
@@ -77,7 +77,7 @@ fn pool_in_the_documented_layout_is_recognized() {
     let fixture = Fixture::new();
     assert_eq!(fs::read_to_string(fixture.path(".shimai-pool")).unwrap(), "files\n");
     fs::write(fixture.path("data-00000000000000ab.img"), "").unwrap();
-    assert_eq!(fixture.storage.exists(&disk(0xab)), Ok(true));
+    assert!(fixture.storage.exists(&disk(0xab)).unwrap());
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn partial_disk_of_a_killed_build_is_replaced_or_removed() {
     let fixture = Fixture::new();
     let partial = fixture.path(&format!("{FIRST}.partial"));
     fs::write(&partial, [5; 4096]).unwrap();
-    assert_eq!(fixture.storage.exists(&disk(1)), Ok(false));
+    assert!(!fixture.storage.exists(&disk(1)).unwrap());
     assert_eq!(fs::read(fixture.build(1, 7).path).unwrap()[0], 0);
     assert_eq!(fixture.names(), [FIRST]);
     fs::write(&partial, [5; 4096]).unwrap();
@@ -96,9 +96,13 @@ fn partial_disk_of_a_killed_build_is_replaced_or_removed() {
 #[test]
 fn failed_build_leaves_no_file() {
     let fixture = Fixture::new();
-    let build = |bytes| fixture.storage.build(&disk(1), bytes, Contents::Blank, &|_| true, &mut |_| Err("no".into()));
-    assert_eq!(build(MIB), Err("no".into()));
-    assert!(build(1 << 50).unwrap_err().contains("but 1024 TiB are needed"));
+    let build = |bytes| {
+        fixture
+            .storage
+            .build::<PoolError>(&disk(1), bytes, Contents::Blank, &|_| true, &mut |_| Err(PoolError::NoManager))
+    };
+    assert!(matches!(build(MIB), Err(PoolError::NoManager)));
+    assert!(build(1 << 50).unwrap_err().to_string().contains("but 1024 TiB are needed"));
     assert_eq!(fixture.names(), [""; 0]);
 }
 
@@ -108,10 +112,10 @@ fn removal_spares_other_files_symlinks_and_adopted_disks() {
     let other = fixture.build(2, 7);
     fs::write(fixture.path("data.img"), "foreign").unwrap();
     std::os::unix::fs::symlink(fixture.path("data.img"), fixture.path(FIRST)).unwrap();
-    assert!(fixture.storage.remove(&disk(1)).unwrap_err().contains("is not the file that shimai created"));
+    assert!(fixture.storage.remove(&disk(1)).unwrap_err().to_string().contains("is not the file that shimai created"));
     let mut adopted = other.clone();
     adopted.pool = None;
-    assert!(fixture.storage.remove(&adopted).unwrap_err().contains("was not created in pool files"));
+    assert!(fixture.storage.remove(&adopted).unwrap_err().to_string().contains("was not created in pool files"));
     assert!(fixture.storage.extend(&adopted, 8 * MIB).is_err());
     // The path in the record is not trusted; the name follows from the id.
     let mut misdirected = disk(3);
@@ -125,9 +129,9 @@ fn unmounted_pool_is_not_mistaken_for_an_empty_one() {
     let fixture = Fixture::new();
     fs::remove_file(fixture.path(MARKER)).unwrap();
     let storage = &fixture.storage;
-    let built = storage.build(&disk(1), MIB, Contents::Blank, &|_| true, &mut |_| Ok(()));
+    let built = storage.build::<PoolError>(&disk(1), MIB, Contents::Blank, &|_| true, &mut |_| Ok(()));
     for error in [storage.remove(&disk(1)).err(), storage.exists(&disk(1)).err(), storage.usage().err(), built.err()] {
-        assert!(error.unwrap().contains("mount the pool's file system"));
+        assert!(error.unwrap().to_string().contains("mount the pool's file system"));
     }
 }
 
@@ -136,7 +140,7 @@ fn set_up_refuses_the_daemons_directories_and_a_missing_parent() {
     let fixture = Fixture::new();
     fs::create_dir(fixture.dir.path().join("state/cluster")).unwrap();
     std::os::unix::fs::symlink("state/cluster", fixture.dir.path().join("link")).unwrap();
-    let refusal = |below| pool_at(fixture.dir.path(), below).set_up().unwrap_err();
+    let refusal = |below| pool_at(fixture.dir.path(), below).set_up().unwrap_err().to_string();
     for below in ["state", "state/cluster", "state/cluster/disks", "link/disks"] {
         assert!(refusal(below).contains("keeps its own files"), "{below}");
     }
@@ -161,7 +165,7 @@ fn holes_of_volumes_are_not_free_but_those_of_snapshots_are() {
     let mut fixture = Fixture::new();
     let total = fixture.storage.usage().unwrap().total;
     fs::File::create(fixture.path(FIRST)).unwrap().set_len(total).unwrap();
-    assert_eq!(fixture.storage.usage().map(|usage| (usage.free, usage.used_percent)), Ok((0, 100)));
+    assert_eq!(fixture.storage.usage().map(|usage| (usage.free, usage.used_percent)).unwrap(), (0, 100));
     fixture.storage.snapshots.insert(DiskId(1));
     assert!(fixture.storage.usage().unwrap().free > 0);
 }
@@ -172,7 +176,7 @@ fn copy_has_the_sources_data_and_nothing_behind_it() {
     let source = fixture.build(1, 7);
     fs::File::options().write(true).open(&source.path).unwrap().write_all_at(&[8; 4096], 3 * MIB).unwrap();
     let contents = Contents::CopyOf { disk: &source, bytes: 3 * MIB };
-    let path = fixture.storage.build(&disk(2), 5 * MIB, contents, &|_| true, &mut |_| Ok(())).unwrap();
+    let path = fixture.storage.build::<PoolError>(&disk(2), 5 * MIB, contents, &|_| true, &mut |_| Ok(())).unwrap();
     let mut expected = vec![0; 5 * MIB as usize];
     expected[MIB as usize..][..4096].fill(7);
     assert!(fs::read(path).unwrap() == expected);
@@ -187,8 +191,8 @@ fn copy_overwrites_old_data_can_be_cancelled_and_refuses_a_short_source() {
     assert!(fs::read(&target).unwrap() == fs::read(&source).unwrap());
     let calls = Cell::new(0);
     let cancelled = copy::copy(&source, &target, 4 * MIB, false, &|_| calls.replace(calls.get() + 1) < 1);
-    assert!(cancelled.unwrap_err().contains("was cancelled") && calls.get() == 2);
-    assert!(copy::copy(&source, &target, 5 * MIB, true, &|_| true).unwrap_err().starts_with("cannot read"));
+    assert!(cancelled.unwrap_err().to_string().contains("was cancelled") && calls.get() == 2);
+    assert!(copy::copy(&source, &target, 5 * MIB, true, &|_| true).unwrap_err().to_string().starts_with("cannot read"));
 }
 
 #[test]
@@ -207,7 +211,7 @@ fn extension_keeps_the_data_and_a_refused_one_keeps_the_length() {
     for bytes in [8 * MIB, 8 * MIB, 2 * MIB] {
         fixture.storage.extend(&disk, bytes).unwrap();
     }
-    assert!(fixture.storage.extend(&disk, 1 << 50).unwrap_err().contains("are needed"));
+    assert!(fixture.storage.extend(&disk, 1 << 50).unwrap_err().to_string().contains("are needed"));
     let bytes = fs::read(&disk.path).unwrap();
     assert_eq!((bytes.len() as u64, bytes[MIB as usize]), (8 * MIB, 7));
 }
@@ -242,7 +246,7 @@ fn disk_that_is_attached_under_another_path_is_not_removed() {
     std::os::unix::fs::symlink(&disk.path, &link).unwrap();
     let attached = fs::File::open(link).unwrap();
     attached.lock().unwrap();
-    assert!(fixture.storage.remove(&disk).unwrap_err().contains("has locked it"));
+    assert!(fixture.storage.remove(&disk).unwrap_err().to_string().contains("has locked it"));
     assert_eq!(fixture.names(), [FIRST]);
     attached.unlock().unwrap();
     fixture.storage.remove(&disk).unwrap();

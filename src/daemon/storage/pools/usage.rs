@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::PoolStorage;
+use super::{HungPool, PoolError, PoolStorage};
 use crate::cluster::catalog::{Catalog, DEFAULT_POOL, PoolUsage};
 use crate::daemon::host::member_calls;
+use crate::daemon::host::member_calls::AskError;
 use crate::daemon::storage::node::Node;
 use crate::io::clock;
 use crate::io::task::spawn_blocking;
@@ -26,7 +27,7 @@ const CACHE_AGE_MAX: Duration = Duration::from_secs(10);
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of a measurement, or `None` while it runs.
-type Measurement = watch::Receiver<Option<Result<PoolUsage, String>>>;
+type Measurement = watch::Receiver<Option<Result<PoolUsage, Arc<PoolError>>>>;
 
 /// The latest measurement of each local pool, with its start time.
 #[derive(Debug, Default)]
@@ -44,7 +45,9 @@ impl UsageCache {
             cache.entry((*pool).to_owned()).or_insert_with(|| {
                 let ((sender, measurement), storage) =
                     (watch::channel(None), PoolStorage::open(state_dir, catalog, pool));
-                spawn_blocking(move || sender.send(Some(storage.and_then(|it| it.passive_usage()))).is_ok());
+                spawn_blocking(move || {
+                    sender.send(Some(storage.and_then(|it| it.passive_usage()).map_err(Arc::new))).is_ok()
+                });
                 (now, measurement)
             });
         }
@@ -53,20 +56,20 @@ impl UsageCache {
 }
 
 /// Asks a member, which may be this one, for the current usage of a pool there.
-pub(in crate::daemon) async fn usage_on(manager: &Manager, node: &str, pool: &str) -> Result<PoolUsage, String> {
-    member_calls::ask(manager, node, TOPIC, &pool, CALL_TIMEOUT).await.map_err(|error| error.to_string())
+pub(in crate::daemon) async fn usage_on(manager: &Manager, node: &str, pool: &str) -> Result<PoolUsage, AskError> {
+    member_calls::ask(manager, node, TOPIC, &pool, CALL_TIMEOUT).await
 }
 
 /// Measures a pool on this node. It blocks.
-pub(in crate::daemon) fn measure(node: &Node, pool: &str) -> Result<PoolUsage, String> {
-    let manager = node.try_manager().ok_or("the cluster manager is not running")?;
+pub(in crate::daemon) fn measure(node: &Node, pool: &str) -> Result<PoolUsage, PoolError> {
+    let manager = node.try_manager().ok_or(PoolError::NoManager)?;
     let storage = PoolStorage::open(node.state_dir(), manager.consensus().latest().catalog(), pool)?;
     drop(manager);
-    node.volumes.pool_calls.run(pool, clock::now(), || storage.usage()).map_err(|hung| hung.to_string())?
+    node.volumes.pool_calls.run(pool, clock::now(), || storage.usage())?
 }
 
 /// Returns the usage of this node's pools, at most ten seconds old. It is empty on an arbiter and outside a cluster.
-pub(in crate::daemon) async fn local_usage(node: &Node) -> BTreeMap<String, Result<PoolUsage, String>> {
+pub(in crate::daemon) async fn local_usage(node: &Node) -> BTreeMap<String, Result<PoolUsage, Arc<PoolError>>> {
     let mut all = BTreeMap::new();
     let Some(manager) = node.try_manager().filter(|_| !node.arguments().arbiter) else { return all };
     let (state, name) = (manager.consensus().latest(), manager.consensus().node());
@@ -76,7 +79,7 @@ pub(in crate::daemon) async fn local_usage(node: &Node) -> BTreeMap<String, Resu
     for (pool, mut measurement) in node.pool_usage.refresh(node.state_dir(), state.catalog(), &pools) {
         let measured = tokio::time::timeout_at(deadline, measurement.wait_for(Option::is_some)).await;
         let usage = measured.ok().and_then(|it| it.ok()?.clone());
-        all.insert(pool.clone(), usage.unwrap_or_else(|| Err(format!("the storage of pool {pool} does not respond"))));
+        all.insert(pool.clone(), usage.unwrap_or_else(|| Err(Arc::new(HungPool { pool }.into()))));
     }
     all
 }

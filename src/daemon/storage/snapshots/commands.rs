@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::{CATCH_UP_TIMEOUT, MANAGER_STOPPED, Question, TOPIC};
+use super::{CATCH_UP_TIMEOUT, Question, SnapshotError, TOPIC};
 use crate::cluster::catalog::{self, CatalogError, Snapshot, SnapshotCommand, SnapshotState};
 use crate::cluster::state::ClusterState;
 use crate::control::Response;
@@ -105,7 +105,7 @@ async fn wait_until_finished(
             return Ok((state, snapshot));
         }
         if let Ok(changed) = timeout_at(progress_at, states.changed()).await {
-            changed.map_err(|_| CatalogError::new(MANAGER_STOPPED))?;
+            changed.map_err(|_| CatalogError::from(&SnapshotError::ManagerStopped))?;
             continue;
         }
         let manager = membership::manager(node).await?;

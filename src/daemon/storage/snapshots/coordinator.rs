@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::{MANAGER_STOPPED, Question, RETRY_DELAY, TOPIC, commit, engine_reply, wait_for_state};
+use super::{Question, RETRY_DELAY, SnapshotError, TOPIC, commit, engine_reply, wait_for_state};
 use crate::cluster::catalog::{self, Capture, DiskId, Snapshot, SnapshotState};
 use crate::cluster::state::ClusterState;
 use crate::control::status::{PeerStatus, ResourceStatus};
@@ -90,6 +90,7 @@ impl Coordinator {
                 Err(reason)
             }
         };
+        let outcome = outcome.map_err(|error| error.to_string());
         if let Err(reason) = &outcome {
             tracing::warn!(resource = volume, "cannot take a snapshot: {reason}");
         }
@@ -98,15 +99,15 @@ impl Coordinator {
     }
 
     /// Returns the snapshot, the epoch of the grant, and a version of the catalog that has the snapshot.
-    async fn begin(&self) -> Result<(Snapshot, u64, u64), String> {
-        let manager = self.manager.upgrade().ok_or(MANAGER_STOPPED)?;
+    async fn begin(&self) -> Result<(Snapshot, u64, u64), SnapshotError> {
+        let manager = self.manager.upgrade().ok_or(SnapshotError::ManagerStopped)?;
         let begun =
             manager.update_catalog(|edit| catalog::begin_snapshot(edit, &self.volume, self.id, self.node.name()));
-        let (snapshot, epoch) = begun.await.map_err(|error| error.message)?;
+        let (snapshot, epoch) = begun.await?;
         Ok((snapshot, epoch, manager.consensus().latest().catalog().version))
     }
 
-    async fn take(&self, snapshot: &Snapshot, version: u64) -> Result<Capture, String> {
+    async fn take(&self, snapshot: &Snapshot, version: u64) -> Result<Capture, SnapshotError> {
         let running = self.wait_until_serving().await?;
         let file_system = MountedFileSystem::find(self.node.run_dir(), &self.volume).await?;
         if let Some(file_system) = &file_system {
@@ -116,7 +117,7 @@ impl Coordinator {
             snapshot.parts.iter().map(|(node, it)| (node.clone(), it.disk.id)).collect();
         let prepare = |disk| Question::Prepare { volume: self.volume.clone(), disk, version };
         if let Some((node, reason)) = self.ask_all(&parts, prepare, PREPARE_TIMEOUT).await.pop_first() {
-            return Err(format!("{node}: {reason}"));
+            return Err(SnapshotError::OnNode { node, source: Box::new(reason) });
         }
         crash_point("snapshot:prepared");
 
@@ -137,15 +138,15 @@ impl Coordinator {
         Ok(capture)
     }
 
-    async fn wait_until_serving(&self) -> Result<Arc<RunningResource>, String> {
+    async fn wait_until_serving(&self) -> Result<Arc<RunningResource>, SnapshotError> {
         let deadline = Instant::now() + SERVING_TIMEOUT;
         loop {
-            let running = self.node.find(&self.volume).ok_or("the resource is not running")?;
-            let status = status(&running).await?;
+            let running = self.node.find(&self.volume).ok_or(SnapshotError::NotRunning)?;
+            let status = running.status().await?;
             let obstacle = match status.role {
                 Role::Primary if !status.suspended.any() => return Ok(running),
-                Role::Primary => format!("the I/O of {} is suspended", self.volume),
-                _ => "the resource is no longer Primary here".to_owned(),
+                Role::Primary => SnapshotError::Suspended { volume: self.volume.clone() },
+                _ => SnapshotError::NotPrimary,
             };
             if Instant::now() >= deadline {
                 return Err(obstacle);
@@ -159,16 +160,16 @@ impl Coordinator {
         &self,
         running: &RunningResource,
         parts: &mut BTreeMap<String, DiskId>,
-    ) -> Result<BTreeMap<String, String>, String> {
+    ) -> Result<BTreeMap<String, String>, SnapshotError> {
         let (drained, pause) = engine_reply();
         let request = SnapshotRequest::PauseWrites { limit: PAUSE_LIMIT, drained };
-        running.request_snapshot(request).map_err(|error| error.to_string())?;
+        running.request_snapshot(request)?;
         pause.await?;
         crash_point("snapshot:paused");
         let failures = self.capture(running, parts).await;
         crash_point("snapshot:captured");
         let (callback, resumed) = engine_reply();
-        running.request_snapshot(SnapshotRequest::ResumeWrites(callback)).map_err(|error| error.to_string())?;
+        running.request_snapshot(SnapshotRequest::ResumeWrites(callback))?;
         resumed.await.and(failures)
     }
 
@@ -176,18 +177,19 @@ impl Coordinator {
         &self,
         running: &RunningResource,
         parts: &mut BTreeMap<String, DiskId>,
-    ) -> Result<BTreeMap<String, String>, String> {
+    ) -> Result<BTreeMap<String, String>, SnapshotError> {
         let deadline = Instant::now() + CONFIRM_TIMEOUT;
-        let mut before = status(running).await?;
+        let mut before = running.status().await?;
         let is_awaited = |peer: &PeerStatus| parts.contains_key(&peer.name) && has_unconfirmed_writes(peer);
         while before.peers.iter().any(is_awaited) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
-            before = status(running).await?;
+            before = running.status().await?;
         }
         let mut failures = outdated_parts(&before, parts);
         parts.retain(|node, _| !failures.contains_key(node));
-        failures.extend(self.ask_all(parts, |disk| Question::Capture { disk }, CAPTURE_TIMEOUT).await);
-        failures.extend(outdated_parts(&status(running).await?, parts));
+        let errors = self.ask_all(parts, |disk| Question::Capture { disk }, CAPTURE_TIMEOUT).await;
+        failures.extend(errors.into_iter().map(|(node, error)| (node, error.to_string())));
+        failures.extend(outdated_parts(&running.status().await?, parts));
         Ok(failures)
     }
 
@@ -197,7 +199,7 @@ impl Coordinator {
         parts: &BTreeMap<String, DiskId>,
         question: impl Fn(DiskId) -> Question,
         limit: Duration,
-    ) -> BTreeMap<String, String> {
+    ) -> BTreeMap<String, SnapshotError> {
         let mut calls = JoinSet::new();
         for (node, disk) in parts {
             let (manager, node, question) = (self.manager.clone(), node.clone(), question(*disk));
@@ -217,19 +219,15 @@ async fn ask(
     node: &str,
     question: &Question,
     limit: Duration,
-) -> Result<(), String> {
-    let running = manager.upgrade().ok_or(MANAGER_STOPPED)?;
+) -> Result<(), SnapshotError> {
+    let running = manager.upgrade().ok_or(SnapshotError::ManagerStopped)?;
     tokio::select! {
-        reply = member_calls::ask(&running, node, TOPIC, question, limit) => reply.map_err(|error| error.to_string()),
-        _ = wait_for_state(manager, |state| !catalog::is_online(state, node)) => Err(format!("{node} went offline")),
+        reply = member_calls::ask(&running, node, TOPIC, question, limit) => reply.map_err(SnapshotError::Call),
+        _ = wait_for_state(manager, |state| !catalog::is_online(state, node)) => Err(SnapshotError::Offline { node: node.into() }),
         _ = wait_for_state(manager, |state| catalog::has_lost_disk(state, volume, node)) => {
-            Err(format!("{node} lost its disk before the snapshot was finished"))
+            Err(SnapshotError::DiskLost { node: node.into() })
         }
     }
-}
-
-async fn status(running: &RunningResource) -> Result<ResourceStatus, String> {
-    running.status().await.map_err(|error| error.to_string())
 }
 
 /// Whether acknowledged writes may not be on the peer's disk yet. Protocol C acknowledges none that early.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::oneshot;
 
-use super::{MANAGER_STOPPED, blocking, caught_up, lock};
+use super::{SnapshotError, blocking, caught_up, lock};
 use crate::cluster::catalog::{Disk, DiskId, Snapshot};
 use crate::cluster::state::ClusterState;
 use crate::daemon::resources::running::RunningResource;
@@ -43,7 +43,11 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
 }
 
 /// Exports the ready parts of a volume, and returns their URIs by snapshot name.
-pub(super) async fn update(node: &Arc<Node>, volume: &str, version: u64) -> Result<BTreeMap<String, String>, String> {
+pub(super) async fn update(
+    node: &Arc<Node>,
+    volume: &str,
+    version: u64,
+) -> Result<BTreeMap<String, String>, SnapshotError> {
     let (manager, state) = caught_up(node, version).await?;
     let disks: Vec<Disk> = ready_parts(&state, volume, node.name()).map(|(.., disk)| disk.clone()).collect();
     for disk in disks {
@@ -51,12 +55,12 @@ pub(super) async fn update(node: &Arc<Node>, volume: &str, version: u64) -> Resu
             tracing::warn!(resource = volume, "cannot activate a snapshot: {reason}");
         }
     }
-    let running = node.find(volume).ok_or("the resource is not running")?;
+    let running = node.find(volume).ok_or(SnapshotError::NotRunning)?;
     let (sender, uris) = oneshot::channel();
     {
         // Reading the state and sending under one lock keeps an older list from overtaking a newer one.
         let _turn = lock(&node.snapshots.export_turn);
-        let state = manager.upgrade().ok_or(MANAGER_STOPPED)?.consensus().latest();
+        let state = manager.upgrade().ok_or(SnapshotError::ManagerStopped)?.consensus().latest();
         let export = |(name, snapshot, disk): (&String, &Snapshot, &Disk)| SnapshotExport {
             id: disk.id.0,
             name: name.clone(),
@@ -65,13 +69,13 @@ pub(super) async fn update(node: &Arc<Node>, volume: &str, version: u64) -> Resu
         };
         let exports = ready_parts(&state, volume, node.name()).map(export).collect();
         let request = SnapshotRequest::Export(exports, Box::new(move |uris| drop(sender.send(uris))));
-        running.request_snapshot(request).map_err(|error| error.to_string())?;
+        running.request_snapshot(request)?;
     }
-    uris.await.map_err(|_| "the resource is not running".to_owned())
+    uris.await.map_err(|_| SnapshotError::NotRunning)
 }
 
 /// Makes the device of a part available. It may have been deactivated while the resource was stopped.
-async fn activate(node: &Node, state: &ClusterState, disk: Disk) -> Result<(), String> {
+async fn activate(node: &Node, state: &ClusterState, disk: Disk) -> Result<(), SnapshotError> {
     let Some(pool) = disk.pool.as_deref() else { return Ok(()) };
     let pool = PoolStorage::open(node.state_dir(), state.catalog(), pool)?;
     blocking(move || pool.activate(&disk)).await

@@ -13,6 +13,7 @@
 mod chunk;
 mod commands;
 mod coordinator;
+mod error;
 mod exports;
 mod part;
 mod reconciler;
@@ -36,6 +37,7 @@ use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 
 pub(in crate::daemon) use self::commands::{create, perform};
+pub(in crate::daemon) use self::error::SnapshotError;
 pub(in crate::daemon) use self::resync::{perform_resync_handler, resync_problem};
 pub(in crate::daemon) use crate::manager::agents::thaw_leftovers;
 
@@ -46,8 +48,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before a change of the catalog is tried again, usually for lack of quorum.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-
-const MANAGER_STOPPED: &str = "the manager has stopped";
 
 /// This daemon's work on snapshots.
 #[derive(Debug, Default)]
@@ -115,7 +115,12 @@ pub(in crate::daemon) fn serve_call(node: Arc<Node>, question: Question, call: M
         Question::Progress { disk } => member_calls::reply(call, Ok(part::copied_bytes(&node, disk))),
         Question::Read { volume, disk, offset } => transfer::serve(node, volume, disk, offset, call),
         Question::Export { volume, version } => {
-            spawn(async move { member_calls::reply(call, exports::update(&node, &volume, version).await) });
+            spawn(async move {
+                member_calls::reply(
+                    call,
+                    exports::update(&node, &volume, version).await.map_err(|error| (&error).into()),
+                )
+            });
         }
     }
 }
@@ -163,34 +168,34 @@ async fn wait_for_state(
 }
 
 /// Returns this node's manager and its state, once the catalog has at least `version`.
-async fn caught_up(node: &Node, version: u64) -> Result<(Weak<Manager>, Arc<ClusterState>), String> {
-    let manager = Arc::downgrade(&node.try_manager().ok_or(MANAGER_STOPPED)?);
+async fn caught_up(node: &Node, version: u64) -> Result<(Weak<Manager>, Arc<ClusterState>), SnapshotError> {
+    let manager = Arc::downgrade(&node.try_manager().ok_or(SnapshotError::ManagerStopped)?);
     let waiting = wait_for_state(&manager, move |state| state.catalog().version >= version);
     match tokio::time::timeout(CATCH_UP_TIMEOUT, waiting).await {
-        Ok(state) => Ok((manager, state.ok_or(MANAGER_STOPPED)?)),
-        Err(_) => Err(format!("{} lags behind the cluster log", node.name())),
+        Ok(state) => Ok((manager, state.ok_or(SnapshotError::ManagerStopped)?)),
+        Err(_) => Err(SnapshotError::Lagging { node: node.name().to_owned() }),
     }
 }
 
 /// Returns a callback for the resource's thread, and a future for its result.
-fn engine_reply() -> (ReplyCallback, impl Future<Output = Result<(), String>> + Send) {
+fn engine_reply() -> (ReplyCallback, impl Future<Output = Result<(), SnapshotError>> + Send) {
     let (sender, receiver) = oneshot::channel();
     let callback: ReplyCallback = Box::new(move |result| drop(sender.send(result)));
     let result = async move {
         match receiver.await {
-            Ok(result) => result.map_err(|refusal| refusal.sentence),
-            Err(_) => Err("the resource is not running".to_owned()),
+            Ok(result) => result.map_err(SnapshotError::Refused),
+            Err(_) => Err(SnapshotError::NotRunning),
         }
     };
     (callback, result)
 }
 
 /// Starts blocking work on its own thread at once, and returns a future for its result.
-fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> impl Future<Output = Result<T, String>> + Send {
+fn blocking<T: Send + 'static, E: Into<SnapshotError> + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> impl Future<Output = Result<T, SnapshotError>> + Send {
     let task = spawn_blocking(work);
-    async move { task.await.map_err(|error| error.to_string())? }
+    async move { task.await?.map_err(Into::into) }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::oneshot;
 
-use super::{blocking, caught_up, commit, engine_reply, lock, wait_for_state};
+use super::{SnapshotError, blocking, caught_up, commit, engine_reply, lock, wait_for_state};
 use crate::cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot, SnapshotState};
 use crate::cluster::state::ClusterState;
 use crate::daemon::host::crash_point::crash_point;
@@ -30,8 +30,6 @@ use crate::model::state::DiskState;
 /// A copy's disk is a multiple of this, which suits every block size.
 pub(super) const DISK_UNIT_BYTES: u64 = 1 << 20;
 
-pub(super) const CANCELLED: &str = "the snapshot was cancelled";
-
 /// How other requests reach the task of a part.
 #[derive(Debug)]
 pub(super) struct PartEntry {
@@ -47,7 +45,7 @@ pub(super) fn capture(node: &Node, disk: DiskId, call: MemberCall) {
         None => Some(call),
     };
     if let Some(call) = unsent {
-        call.refuse(CANCELLED);
+        reply::<()>(call, Err((&SnapshotError::Cancelled).into()));
     }
 }
 
@@ -62,14 +60,15 @@ pub(super) async fn build(node: Arc<Node>, volume: String, disk: DiskId, version
     };
     let task = match PartTask::new(&node, volume, disk, version).await {
         Ok(task) => task,
-        Err(reason) => return call.refuse(reason),
+        Err(reason) => return reply::<()>(call, Err((&reason).into())),
     };
     let mut calls = Calls { pending: Some(call), capture };
     let outcome = task.create_disk(&mut calls, copied).await;
     if let Err(reason) = &outcome {
         tracing::warn!(resource = task.volume, "cannot take a snapshot: {reason}");
     }
-    calls.reply(outcome.clone().map(drop));
+    calls.reply(outcome.as_ref().map(|_| ()));
+    let outcome = outcome.map_err(SnapshotError::Resource);
     drop(calls);
     crash_point("snapshot:built");
     // Only the coordinator knows whether the part is of the right instant.
@@ -107,9 +106,9 @@ struct Calls {
 }
 
 impl Calls {
-    fn reply(&mut self, result: Result<(), String>) {
+    fn reply(&mut self, result: Result<(), &SnapshotError>) {
         if let Some(call) = self.pending.take() {
-            reply(call, result);
+            reply(call, result.map_err(Into::into));
         }
     }
 }
@@ -127,15 +126,16 @@ struct PartTask {
 }
 
 impl PartTask {
-    async fn new(node: &Node, volume: String, disk: DiskId, version: u64) -> Result<Self, String> {
+    async fn new(node: &Node, volume: String, disk: DiskId, version: u64) -> Result<Self, SnapshotError> {
         let (manager, state) = caught_up(node, version).await?;
-        let snapshot = snapshot_with(&state, &volume, node.name(), disk).ok_or(CANCELLED)?;
-        let origin = state.catalog().volumes[&volume].copies.get(node.name()).ok_or(CANCELLED)?.disk.clone();
+        let snapshot = snapshot_with(&state, &volume, node.name(), disk).ok_or(SnapshotError::Cancelled)?;
+        let origin =
+            state.catalog().volumes[&volume].copies.get(node.name()).ok_or(SnapshotError::Cancelled)?.disk.clone();
         let disk = snapshot.parts[node.name()].disk.clone();
         Ok(Self {
             manager,
             node: node.name().to_owned(),
-            running: node.find(&volume).ok_or("the resource is not running")?,
+            running: node.find(&volume).ok_or(SnapshotError::NotRunning)?,
             pool: PoolStorage::open(node.state_dir(), state.catalog(), disk.pool.as_deref().unwrap_or_default())?,
             bytes: snapshot.size,
             volume,
@@ -154,19 +154,19 @@ impl PartTask {
     }
 
     /// Replies to `Prepare`, and waits for `Capture`.
-    async fn wait_for_capture(&self, calls: &mut Calls) -> Result<(), String> {
+    async fn wait_for_capture(&self, calls: &mut Calls) -> Result<(), SnapshotError> {
         calls.reply(Ok(()));
         tokio::select! {
-            call = &mut calls.capture => calls.pending = Some(call.map_err(|_| CANCELLED)?),
-            () = self.cancelled() => return Err(CANCELLED.into()),
+            call = &mut calls.capture => calls.pending = Some(call.map_err(|_| SnapshotError::Cancelled)?),
+            () = self.cancelled() => return Err(SnapshotError::Cancelled),
         }
-        let status = self.running.status().await.map_err(|error| error.to_string())?;
+        let status = self.running.status().await?;
         let is_current = status.volumes.iter().all(|volume| volume.disk == DiskState::UpToDate);
-        if is_current { Ok(()) } else { Err("the disk is not UpToDate".into()) }
+        if is_current { Ok(()) } else { Err(SnapshotError::NotUpToDate) }
     }
 
     /// Returns the path of the finished disk.
-    async fn create_disk(&self, calls: &mut Calls, copied: Arc<AtomicU64>) -> Result<String, String> {
+    async fn create_disk(&self, calls: &mut Calls, copied: Arc<AtomicU64>) -> Result<String, SnapshotError> {
         let pool = self.pool.clone();
         let usage = blocking(move || pool.usage()).await?;
         if !usage.has_fast_snapshots || self.origin.pool != self.disk.pool {
@@ -182,8 +182,8 @@ impl PartTask {
         // Writes or another snapshot may have taken the room since the check.
         let pool = self.pool.clone();
         if blocking(move || pool.usage()).await?.free == 0 {
-            let name = self.disk.pool.as_deref().unwrap_or_default();
-            return Err(format!("the snapshot would leave pool {name} no room to overwrite its volumes"));
+            let name = self.disk.pool.clone().unwrap_or_default();
+            return Err(SnapshotError::NoRoomToOverwrite { name });
         }
         Ok(path)
     }
@@ -195,9 +195,9 @@ impl PartTask {
         progress: Arc<AtomicU64>,
         is_zeroed: bool,
         may_clone: bool,
-    ) -> Result<String, String> {
+    ) -> Result<String, SnapshotError> {
         let (allocated, partial) = oneshot::channel::<PathBuf>();
-        let (filled, result) = std::sync::mpsc::channel::<Result<(), String>>();
+        let (filled, result) = std::sync::mpsc::channel::<Result<(), SnapshotError>>();
         let (pool, disk, bytes) = (self.pool.clone(), self.disk.clone(), self.bytes.next_multiple_of(DISK_UNIT_BYTES));
         let origin = self.origin.clone();
         let built = blocking(move || {
@@ -205,44 +205,43 @@ impl PartTask {
             let mut allocated = Some(allocated);
             pool.build(&disk, bytes, contents, &|_| true, &mut |path| {
                 let _ = allocated.take().map(|sender| sender.send(path.to_owned()));
-                result.recv().unwrap_or_else(|_| Err(CANCELLED.into()))
+                result.recv().unwrap_or(Err(SnapshotError::Cancelled))
             })
         });
-        let Ok(path) = partial.await else { return built.await.and(Err(CANCELLED.into())) };
+        let Ok(path) = partial.await else { return built.await.and(Err(SnapshotError::Cancelled)) };
         let target = CopyTarget { id: self.disk.id.0, path, bytes: self.bytes, is_zeroed, may_clone, progress };
         let outcome = self.fill(calls, target).await;
         // Writes stay paused until the reply, and removing the partial disk takes time.
-        calls.reply(outcome.clone());
+        calls.reply(outcome.as_ref().copied());
         let _ = filled.send(outcome);
         built.await
     }
 
-    async fn fill(&self, calls: &mut Calls, target: CopyTarget) -> Result<(), String> {
+    async fn fill(&self, calls: &mut Calls, target: CopyTarget) -> Result<(), SnapshotError> {
         self.wait_for_capture(calls).await?;
         let ((begun, beginning), (finished, end)) = (engine_reply(), engine_reply());
-        let request = |request| self.running.request_snapshot(request).map_err(|error| error.to_string());
+        let request = |request| self.running.request_snapshot(request).map_err(SnapshotError::Resource);
         request(SnapshotRequest::Copy { target, begun, finished })?;
         beginning.await?;
         calls.reply(Ok(()));
         crash_point("snapshot:copying");
         tokio::select! {
             result = end => result,
-            () = self.cancelled() => request(SnapshotRequest::CancelCopy(self.disk.id.0)).and(Err(CANCELLED.into())),
+            () = self.cancelled() => request(SnapshotRequest::CancelCopy(self.disk.id.0)).and(Err(SnapshotError::Cancelled)),
         }
     }
 }
 
 /// Flushes a disk, and checks that its pool has room for a fast snapshot of it.
-pub(super) async fn check_room_for_fast_snapshot(origin: &Disk, usage: &PoolUsage) -> Result<(), String> {
-    let name = origin.pool.as_deref().unwrap_or_default();
+pub(super) async fn check_room_for_fast_snapshot(origin: &Disk, usage: &PoolUsage) -> Result<(), SnapshotError> {
+    let name = origin.pool.clone().unwrap_or_default();
     // After a reflink, overwriting the volume takes as much new space as the volume has data.
     let (path, is_thin) = (origin.path.clone(), usage.is_thin);
     let needed = blocking(move || flush(Path::new(&path)).map(|data| if is_thin { 1 } else { data })).await?;
     if usage.free < needed {
-        let (free, needed) = (catalog::format_size(usage.free), catalog::format_size(needed));
         return Err(match is_thin {
-            true => format!("the thin pool {name} is too full for a snapshot"),
-            false => format!("pool {name} has {free} free, but {needed} are needed"),
+            true => SnapshotError::ThinPoolFull { name },
+            false => SnapshotError::NoRoom { name, free: usage.free, needed },
         });
     }
     Ok(())
@@ -256,7 +255,7 @@ fn snapshot_with<'a>(state: &'a ClusterState, volume: &str, node: &str, disk: Di
 
 /// Flushes a disk, so that its snapshot has little to flush while writes are paused. Returns the bytes of data in it, if
 /// it is a file. It blocks.
-fn flush(path: &Path) -> Result<u64, String> {
+fn flush(path: &Path) -> Result<u64, SnapshotError> {
     let measure = || {
         let file = std::fs::File::open(path)?;
         file.sync_data()?;
@@ -272,5 +271,5 @@ fn flush(path: &Path) -> Result<u64, String> {
         let holes = holes::find(&file.into(), 0..length, usize::MAX)?;
         Ok(length - holes.iter().map(|hole| hole.end - hole.start).sum::<u64>())
     };
-    measure().map_err(|error: std::io::Error| format!("{}: {error}", path.display()))
+    measure().map_err(|error: std::io::Error| SnapshotError::Flush { path: path.to_owned(), error })
 }

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use super::part::{BusyMark, CANCELLED, check_room_for_fast_snapshot};
-use super::{MANAGER_STOPPED, blocking, commit, lock};
+use super::part::{BusyMark, check_room_for_fast_snapshot};
+use super::{SnapshotError, blocking, commit, lock};
 use crate::cluster::catalog::{self, CatalogError, Disk, DiskId, Edit};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::storage::node::Node;
@@ -53,7 +53,7 @@ pub(in crate::daemon) fn resync_problem(node: &Node, volume: &str) -> Option<Str
     problem.filter(|_| node.find(volume).is_some())
 }
 
-async fn take(node: &Arc<Node>, manager: Arc<Manager>, volume: &str) -> Result<(), String> {
+async fn take(node: &Arc<Node>, manager: Arc<Manager>, volume: &str) -> Result<(), SnapshotError> {
     let (state, own) = (manager.consensus().latest(), node.name());
     let copy = state.catalog().volumes.get(volume).and_then(|entry| entry.copies.get(own));
     let Some(copy) = copy.filter(|_| catalog::due_resync_snapshot(&state, volume, own).is_some()) else {
@@ -68,7 +68,7 @@ async fn take(node: &Arc<Node>, manager: Arc<Manager>, volume: &str) -> Result<(
     }
     check_room_for_fast_snapshot(&origin, &usage).await?;
     let mut disk = Disk::default();
-    disk.id = DiskId(random_u64().map_err(|error| format!("cannot get random bytes: {error}"))?);
+    disk.id = DiskId(random_u64().map_err(|error| SnapshotError::Random { error })?);
     (disk.volume, disk.pool) = (volume.to_owned(), origin.pool.clone());
     let (id, _busy) = (disk.id, BusyMark::set(node, disk.id));
     let begin = |edit: &mut Edit<'_>| catalog::begin_resync_snapshot(edit, volume, own, &disk);
@@ -79,13 +79,14 @@ async fn take(node: &Arc<Node>, manager: Arc<Manager>, volume: &str) -> Result<(
         Ok(false) => return Ok(()),
         Ok(true) => blocking(move || pool.snapshot(&origin, &disk)).await,
         // The entry may have been committed all the same. If not, recording this changes nothing.
-        Err(error) => Err(error.message),
+        Err(error) => Err(error.into()),
     };
-    commit(&weak, |edit| catalog::record_part(edit, volume, id, &outcome)).await;
+    let recorded = outcome.as_ref().cloned().map_err(ToString::to_string);
+    commit(&weak, |edit| catalog::record_part(edit, volume, id, &recorded)).await;
     outcome?;
     // The leader discards the part if this node was offline meanwhile.
-    let state = weak.upgrade().ok_or(MANAGER_STOPPED)?.consensus().latest();
+    let state = weak.upgrade().ok_or(SnapshotError::ManagerStopped)?.consensus().latest();
     let snapshots = state.catalog().volumes.get(volume).into_iter().flat_map(|entry| entry.snapshots.values());
     let mut parts = snapshots.filter_map(|snapshot| snapshot.parts.get(own));
-    if parts.any(|part| part.disk.id == id) { Ok(()) } else { Err(CANCELLED.into()) }
+    if parts.any(|part| part.disk.id == id) { Ok(()) } else { Err(SnapshotError::Cancelled) }
 }

@@ -20,11 +20,11 @@ use tokio::task::JoinError;
 use super::chunk::{Chunk, ChunkWriter, InitialContents};
 use super::part::{BusyMark, DISK_UNIT_BYTES};
 use super::{Question, TOPIC, commit, lock, wait_for_state};
-use crate::cluster::catalog::{self, CatalogError, Disk, DiskId, PoolUsage, Snapshot};
+use crate::cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot};
 use crate::cluster::state::ClusterState;
 use crate::daemon::host::crash_point::crash_point;
 use crate::daemon::storage::node::Node;
-use crate::daemon::storage::pools::{Contents, PoolStorage};
+use crate::daemon::storage::pools::{Contents, PoolError, PoolStorage};
 use crate::io::task::spawn_blocking;
 use crate::manager::consensus::{CallError, DataConnection, MemberCall};
 use crate::manager::{Manager, ROLLOUT};
@@ -58,7 +58,7 @@ pub(super) enum TransferError {
     #[error("the thin pool is {0}% full; extend it with lvextend, or delete snapshots")]
     ThinPoolFull(u8),
     #[error(transparent)]
-    Pool(#[from] CatalogError),
+    Pool(#[from] PoolError),
     #[error(transparent)]
     Call(#[from] CallError),
     #[error(transparent)]
@@ -80,7 +80,7 @@ fn read_part(node: &Node, volume: &str, disk: DiskId, offset: u64) -> Result<Chu
     let (part, size) = parts.find(|(part, _)| part.is_ready && part.disk.id == disk).ok_or(TransferError::NoPart)?;
     let path = Path::new(&part.disk.path);
     if part.disk.pool.is_some() && !path.exists() {
-        pool_of(node, &state, &part.disk)?.activate(&part.disk).map_err(CatalogError::new)?;
+        pool_of(node, &state, &part.disk)?.activate(&part.disk)?;
     }
     Chunk::read(path, offset, size).map_err(|source| TransferError::Read { path: part.disk.path.clone(), source })
 }
@@ -89,9 +89,8 @@ fn snapshots_of<'a>(state: &'a ClusterState, volume: &str) -> impl Iterator<Item
     state.catalog().volumes.get(volume).into_iter().flat_map(|volume| volume.snapshots.values())
 }
 
-pub(super) fn pool_of(node: &Node, state: &ClusterState, disk: &Disk) -> Result<PoolStorage, CatalogError> {
+pub(super) fn pool_of(node: &Node, state: &ClusterState, disk: &Disk) -> Result<PoolStorage, PoolError> {
     PoolStorage::open(node.state_dir(), state.catalog(), disk.pool.as_deref().unwrap_or_default())
-        .map_err(CatalogError::new)
 }
 
 /// The transfer of one snapshot to this node.
@@ -243,7 +242,7 @@ struct Target {
 impl Target {
     fn build(self, mut chunks: mpsc::Receiver<Chunk>) -> Result<String, TransferError> {
         let (mut first, mut usage) = (None, PoolUsage::default());
-        if !self.pool.exists(&self.disk).map_err(CatalogError::new)? {
+        if !self.pool.exists(&self.disk)? {
             // Nothing is allocated before a source has replied.
             first = Some(chunks.blocking_recv().ok_or(TransferError::Cancelled)?);
             usage = self.check_room()?;
@@ -267,13 +266,14 @@ impl Target {
             }
             writer.flush()
         };
-        let mut prepare = |path: &Path| fill(path).map_err(|error| format!("cannot write {}: {error}", path.display()));
+        let mut prepare =
+            |path: &Path| fill(path).map_err(|source| PoolError::Io { action: "write", path: path.to_owned(), source });
         let bytes = self.size.next_multiple_of(DISK_UNIT_BYTES);
-        Ok(self.pool.build(&self.disk, bytes, contents, &|_| true, &mut prepare).map_err(CatalogError::new)?)
+        Ok(self.pool.build(&self.disk, bytes, contents, &|_| true, &mut prepare)?)
     }
 
     fn check_room(&self) -> Result<PoolUsage, TransferError> {
-        let usage = self.pool.usage().map_err(CatalogError::new)?;
+        let usage = self.pool.usage()?;
         if usage.is_thin && usage.used_percent >= THIN_PERCENT_MAX {
             return Err(TransferError::ThinPoolFull(usage.used_percent));
         }

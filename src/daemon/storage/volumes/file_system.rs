@@ -1,14 +1,16 @@
 //! Creates and grows the file system of a volume, on the node that serves it.
 
 use std::ffi::OsStr;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
-use super::blocking;
 use super::reconciler::VolumeTask;
 use super::steps::{Unfinished, serving};
+use super::{VolumeError, blocking};
+use crate::cluster::agent::AgentResult;
 use crate::cluster::catalog;
+use crate::cluster::catalog::CatalogError;
 use crate::cluster::state::ClusterState;
 use crate::daemon::host::crash_point::crash_point;
 use crate::daemon::resources::local_devices;
@@ -23,13 +25,44 @@ const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for creating or growing a file system, which writes gigabytes on a large volume.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(3600);
 
+/// Why a file system tool, or the device that it works on, has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ToolError {
+    #[error("{}", .0.reason)]
+    Device(AgentResult),
+    #[error("{directory}: {error}")]
+    Directory {
+        directory: PathBuf,
+        #[source]
+        error: io::Error,
+    },
+    #[error("the manager has stopped")]
+    ManagerStopped,
+    #[error(transparent)]
+    Catalog(#[from] CatalogError),
+    #[error("the file system {fs} is not supported")]
+    Unsupported { fs: String },
+    #[error("cannot run {name}: {error}")]
+    NotRun {
+        name: &'static str,
+        #[source]
+        error: io::Error,
+    },
+    #[error("{name} did not finish within an hour")]
+    TimedOut { name: &'static str },
+    #[error("{name} failed: {}", .output)]
+    Failed { name: &'static str, output: String },
+    #[error(transparent)]
+    Flush(FileSystemError),
+}
+
 /// Returns the directory that holds the link to the device while a volume is formatted.
 fn format_directory(run_dir: &Path, name: &str) -> PathBuf {
     run_dir.join("formatting").join(name)
 }
 
-fn device(run_dir: &Path, name: &str) -> Result<Device, String> {
-    Device::new(&absolute(run_dir), name, 0, DEVICE_TIMEOUT).map_err(|why| why.reason)
+fn device(run_dir: &Path, name: &str) -> Result<Device, ToolError> {
+    Device::new(&absolute(run_dir), name, 0, DEVICE_TIMEOUT).map_err(ToolError::Device)
 }
 
 /// Programs run in the root directory.
@@ -43,40 +76,39 @@ pub(super) async fn format(task: &VolumeTask, fs: &str) -> Result<(), Unfinished
     serving(&task.node, name).await?;
     let formatted = attach_and_format(task, fs).await;
     let detached = detach_format_device(run_dir, name).await;
-    Ok(formatted.map_err(|why| format!("cannot format {name}: {why}")).and(detached)?)
+    Ok(formatted.map_err(|why| VolumeError::Format { name: name.clone(), why }).and(detached)?)
 }
 
-async fn attach_and_format(task: &VolumeTask, fs: &str) -> Result<(), String> {
+async fn attach_and_format(task: &VolumeTask, fs: &str) -> Result<(), ToolError> {
     let (node, name) = (&task.node, &task.name);
     let directory = absolute(&format_directory(node.run_dir(), name));
-    fs::create_dir_all(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+    fs::create_dir_all(&directory).map_err(|error| ToolError::Directory { directory: directory.clone(), error })?;
     let link = directory.join("device");
-    device(node.run_dir(), name)?.attach(&link).await.map_err(|why| why.reason)?;
+    device(node.run_dir(), name)?.attach(&link).await.map_err(ToolError::Device)?;
     // The device fails when this node stops serving. So if the log confirms after the attach that the volume is still
     // unformatted, mkfs cannot overwrite a file system that another node has made, however long this node pauses.
     let begin = |edit: &mut catalog::Edit<'_>| catalog::begin_format(edit, node.name(), name);
-    task.manager()?.update_catalog(begin).await.map_err(|error| error.to_string())?;
+    task.manager().map_err(|_| ToolError::ManagerStopped)?.update_catalog(begin).await?;
     crash_point("format:begun");
     match fs {
         // A discard frees nothing on a new disk, and a thin volume would be read in full.
         "ext4" => run("mkfs.ext4", &["-q", "-F", "-e", "remount-ro", "-E", "nodiscard"], &link).await?,
         "xfs" => run("mkfs.xfs", &["-q", "-f", "-K"], &link).await?,
-        _ => return Err(format!("the file system {fs} is not supported")),
+        _ => return Err(ToolError::Unsupported { fs: fs.to_owned() }),
     }
     let synced = tokio::time::timeout(PROGRAM_TIMEOUT, sync_device(&link)).await;
-    synced.unwrap_or(Err(FileSystemError::TimedOut)).map_err(|error| error.to_string())
+    synced.unwrap_or(Err(FileSystemError::TimedOut)).map_err(ToolError::Flush)
 }
 
 /// Removes the block device that was attached for mkfs, also after a crash.
-pub(super) async fn detach_format_device(run_dir: &Path, name: &str) -> Result<(), String> {
+pub(super) async fn detach_format_device(run_dir: &Path, name: &str) -> Result<(), VolumeError> {
     let directory = format_directory(run_dir, name);
     if !directory.exists() {
         return Ok(());
     }
-    let detached = device(run_dir, name)?.detach().await.map_err(|why| why.reason);
-    detached
-        .and_then(|()| fs::remove_dir_all(&directory).map_err(|error| error.to_string()))
-        .map_err(|why| format!("cannot detach the device that was used to format {name}: {why}"))
+    let failed = |why| VolumeError::DetachFormatDevice { name: name.to_owned(), why };
+    device(run_dir, name).map_err(failed)?.detach().await.map_err(ToolError::Device).map_err(failed)?;
+    fs::remove_dir_all(&directory).map_err(|error| failed(ToolError::Directory { directory, error }))
 }
 
 /// Grows the mounted file system to the volume's size.
@@ -87,19 +119,19 @@ pub(super) async fn grow(task: &VolumeTask, state: &ClusterState, size: u64) -> 
     let mount = mount.filter(|_| bytes >= size).ok_or(Unfinished::Waiting)?;
     let (run_dir, resource) = (absolute(node.run_dir()), name.clone());
     let Some((device, directory)) = blocking(move || Ok(mounted_at(&run_dir, &resource))).await? else {
-        return Err(format!("the file system of {name} grows when it is mounted at {}", mount.directory).into());
+        return Err(VolumeError::NotMounted { name: name.clone(), directory: mount.directory.clone() }.into());
     };
     if device_bytes(&device) < size {
         let warning = local_devices::grow(node.run_dir(), &running, 0).await;
         if device_bytes(&device) < size {
-            return Err(warning.map_or(Unfinished::Waiting, Unfinished::Failed));
+            return Err(warning.map_or(Unfinished::Waiting, |warning| VolumeError::DeviceNotGrown { warning }.into()));
         }
     }
     let grown = match mount.fs.as_str() {
         "xfs" => run("xfs_growfs", &["-d"], &directory).await,
         _ => run("resize2fs", &[], &device).await,
     };
-    Ok(grown.map_err(|why| format!("cannot grow the file system of {name}: {why}"))?)
+    Ok(grown.map_err(|why| VolumeError::GrowFileSystem { name: name.clone(), why })?)
 }
 
 /// Returns the size of a block device without opening it, or 0 if it is gone.
@@ -108,7 +140,7 @@ fn device_bytes(device: &Path) -> u64 {
     fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<u64>().ok()).unwrap_or(0) * SECTOR_BYTES
 }
 
-async fn run(name: &str, options: &[&str], target: &Path) -> Result<(), String> {
+async fn run(name: &'static str, options: &[&str], target: &Path) -> Result<(), ToolError> {
     let words = [name].into_iter().chain(options.iter().copied()).map(OsStr::new).chain([target.as_os_str()]);
     let program = Program {
         path: "/usr/bin/env".into(),
@@ -116,14 +148,15 @@ async fn run(name: &str, options: &[&str], target: &Path) -> Result<(), String> 
         environment: vec![("PATH".into(), "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into())],
         input: Vec::new(),
     };
-    let result = program::run(program, PROGRAM_TIMEOUT).await.map_err(|error| format!("cannot run {name}: {error}"))?;
+    let result = program::run(program, PROGRAM_TIMEOUT).await.map_err(|error| ToolError::NotRun { name, error })?;
     match result.ending {
         ProgramExit::Exited(0) => Ok(()),
-        ProgramExit::TimedOut => Err(format!("{name} did not finish within an hour")),
+        ProgramExit::TimedOut => Err(ToolError::TimedOut { name }),
         _ => {
             // After its error, a program may print a page of usage text.
             let errors = String::from_utf8_lossy(&result.errors);
-            Err(format!("{name} failed: {}", single_line(&errors.lines().take(3).collect::<Vec<_>>().join(" "))))
+            let output = single_line(&errors.lines().take(3).collect::<Vec<_>>().join(" "));
+            Err(ToolError::Failed { name, output })
         }
     }
 }

@@ -11,6 +11,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use super::VolumeError;
 use crate::cluster::catalog::{Catalog, VolumeCopy};
 use crate::daemon::host::config_files;
 use crate::daemon::host::volume_files::{directory, path};
@@ -18,7 +19,7 @@ use crate::io::files;
 
 /// Makes `text` the definition of a volume. If the copy has a new disk, the records of the previous disk are removed
 /// first, because an attach would compare the new disk with them.
-pub(super) fn install(state_dir: &Path, name: &str, copy: &VolumeCopy, text: &str) -> Result<(), String> {
+pub(super) fn install(state_dir: &Path, name: &str, copy: &VolumeCopy, text: &str) -> Result<(), VolumeError> {
     let [definition, disk] = ["res", "disk"].map(|extension| path(state_dir, name, extension));
     let has = |path: &Path, text: &str| fs::read(path).is_ok_and(|found| found == text.as_bytes());
     let id = format!("{}\n", copy.disk.id);
@@ -35,26 +36,26 @@ pub(super) fn install(state_dir: &Path, name: &str, copy: &VolumeCopy, text: &st
         // The definition can hold a shared secret.
         if has(&definition, text) { Ok(()) } else { files::replace_privately(&definition, text.as_bytes()) }
     };
-    write().map_err(|error| format!("cannot write {}: {error}", definition.display()))
+    write().map_err(|error| VolumeError::Write { path: definition, error })
 }
 
 /// Records that this node is about to confirm that `command` may replace or remove the disk of its definition.
-pub(super) fn mark_stopped(state_dir: &Path, name: &str, command: &str) -> Result<(), String> {
+pub(super) fn mark_stopped(state_dir: &Path, name: &str, command: &str) -> Result<(), VolumeError> {
     let marker = path(state_dir, name, "stopped");
     if !path(state_dir, name, "res").exists() {
         return Ok(());
     }
-    files::replace(&marker, command.as_bytes()).map_err(|error| format!("cannot write {}: {error}", marker.display()))
+    files::replace(&marker, command.as_bytes()).map_err(|error| VolumeError::Write { path: marker, error })
 }
 
 /// Records that the definition shows the outcome of the command for which the volume was stopped.
-pub(super) fn clear_stopped(state_dir: &Path, name: &str) -> Result<(), String> {
+pub(super) fn clear_stopped(state_dir: &Path, name: &str) -> Result<(), VolumeError> {
     let marker = path(state_dir, name, "stopped");
-    remove(&marker).map_err(|error| format!("cannot remove {}: {error}", marker.display()))
+    remove(&marker).map_err(|error| VolumeError::Remove { path: marker, error })
 }
 
 /// Withdraws the definition of a volume that has no copy on this node, if there is one.
-pub(super) fn uninstall(state_dir: &Path, node: &str, name: &str, catalog: &Catalog) -> Result<(), String> {
+pub(super) fn uninstall(state_dir: &Path, node: &str, name: &str, catalog: &Catalog) -> Result<(), VolumeError> {
     let [definition, disk, kept] = ["res", "disk", "res.kept"].map(|extension| path(state_dir, name, extension));
     if !definition.exists() {
         return Ok(());
@@ -73,7 +74,7 @@ pub(super) fn uninstall(state_dir: &Path, node: &str, name: &str, catalog: &Cata
         }
         _ => remove(&disk).and_then(|()| fs::rename(&definition, &kept)),
     };
-    withdraw().map_err(|error| format!("cannot remove {}: {error}", definition.display()))
+    withdraw().map_err(|error| VolumeError::Remove { path: definition, error })
 }
 
 /// Whether this machine has attached a disk of the pool, as opposed to one that has replaced it.

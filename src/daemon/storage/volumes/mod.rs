@@ -9,6 +9,7 @@
 //! and the commands (`storage_commands`).
 
 pub(in crate::daemon) mod definition;
+mod error;
 mod file_system;
 mod files;
 mod reconciler;
@@ -18,6 +19,7 @@ mod steps;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use self::error::VolumeError;
 use super::node::Node;
 use crate::cluster::catalog::DiskId;
 use crate::daemon::resources::resource_locks::ResourceLocks;
@@ -56,7 +58,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Runs work that blocks on a thread of its own.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
+) -> Result<T, VolumeError> {
     let result = spawn_blocking(work).await;
-    result.unwrap_or_else(|_| Err(crate::daemon::host::error::RequestError::Interrupted.to_string()))
+    result.unwrap_or_else(|_| Err(crate::daemon::host::error::RequestError::Interrupted.into()))
 }

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::steps::{self, Unfinished};
-use super::{file_system, lock, start};
+use super::{VolumeError, file_system, lock, start};
 use crate::cluster::catalog::{self, Step, StepResult};
 use crate::cluster::history::Report;
 use crate::cluster::state::{ClusterState, Entry};
@@ -114,8 +114,8 @@ pub(super) struct VolumeTask {
 }
 
 impl VolumeTask {
-    pub(super) fn manager(&self) -> Result<Arc<Manager>, String> {
-        self.manager.upgrade().ok_or_else(|| "the manager has stopped".to_owned())
+    pub(super) fn manager(&self) -> Result<Arc<Manager>, VolumeError> {
+        self.manager.upgrade().ok_or(VolumeError::ManagerStopped)
     }
 
     async fn run(self, mut woken: watch::Receiver<()>) -> (String, watch::Receiver<()>) {
@@ -165,7 +165,7 @@ impl VolumeTask {
             catalog::record_step(edit, node, name, step, &result);
             Ok(())
         };
-        self.manager()?.update_catalog(record).await.map_err(|error| error.to_string())?;
+        self.manager()?.update_catalog(record).await?;
         crash_point(&format!("{label}:recorded"));
         match &result {
             StepResult::Failed { reason } => tracing::warn!(resource = name, "{label} failed: {reason}"),
@@ -178,7 +178,7 @@ impl VolumeTask {
 
     /// Clears a failure whose cause is gone: the failed start had another disk, or the catalog did not allow it. A failed
     /// start would otherwise keep the volume off this node.
-    async fn clear_obsolete_failure(&self, state: &ClusterState) -> Result<(), String> {
+    async fn clear_obsolete_failure(&self, state: &ClusterState) -> Result<(), VolumeError> {
         let (node, name) = (&self.node, &self.name);
         let Some(copy) = start::local_copy(state, node, name) else {
             lock(&node.volumes.last_starts).remove(name);
@@ -191,13 +191,13 @@ impl VolumeTask {
         }
         let cleanup = Report::Cleanup { service: Some(name.clone()), node: Some(node.name().to_owned()) };
         let outcome = self.manager()?.consensus().propose(Entry::Report(cleanup)).await;
-        outcome.map(drop).map_err(|error| format!("cannot clear the failure of {name}: {error}"))
+        outcome.map(drop).map_err(|error| VolumeError::Cleanup { name: name.clone(), error })
     }
 
-    fn set_problem(&self, problem: Option<&String>) {
+    fn set_problem(&self, problem: Option<&VolumeError>) {
         let mut problems = lock(&self.node.volumes.problems);
         let Some(problem) = problem else { return drop(problems.remove(&self.name)) };
-        if problems.insert(self.name.clone(), problem.clone()).as_ref() != Some(problem) {
+        if problems.insert(self.name.clone(), problem.to_string()) != Some(problem.to_string()) {
             tracing::warn!(resource = self.name, "{problem}; trying again");
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{blocking, definition, files, lock};
+use super::{VolumeError, blocking, definition, files, lock};
 use crate::cluster::catalog::VolumeCopy;
 use crate::cluster::state::ClusterState;
 use crate::control::Verb;
@@ -44,7 +44,7 @@ pub(in crate::daemon) async fn before_start(node: &Node, name: &str) -> Result<(
     } else {
         lock(&node.volumes.last_starts).remove(name);
     }
-    write_definition(node, &state, name).await.map_err(cluster_error)?;
+    write_definition(node, &state, name).await?;
     let Some(copy) = copy.filter(|copy| !copy.disk.path.is_empty() && node.find(name).is_none()) else { return Ok(()) };
     let location = MetadataLocation { path: PathBuf::from(&copy.disk.path), placement: Placement::Internal };
     if has_abandoned_requests(&location.path) {
@@ -52,9 +52,9 @@ pub(in crate::daemon) async fn before_start(node: &Node, name: &str) -> Result<(
         return Ok(());
     }
     if let Some(pool) = &copy.disk.pool {
-        let pool = PoolStorage::open(node.state_dir(), state.catalog(), pool).map_err(cluster_error)?;
+        let pool = PoolStorage::open(node.state_dir(), state.catalog(), pool).map_err(VolumeError::Pool)?;
         let disk = copy.disk.clone();
-        blocking(move || pool.activate(&disk)).await.map_err(cluster_error)?;
+        blocking(move || Ok(pool.activate(&disk)?)).await?;
     }
     // After an interrupted grow the metadata is still at the old end, and an attach would find no room for the new size.
     if copy.disk.meta_disk.is_none() {
@@ -91,7 +91,7 @@ pub(super) fn local_copy<'a>(state: &'a ClusterState, node: &Node, name: &str) -
 }
 
 /// Writes or withdraws the definition file. The caller holds the resource's lock.
-async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) -> Result<(), String> {
+async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) -> Result<(), VolumeError> {
     let (state_dir, own_name) = (node.state_dir().to_owned(), node.name().to_owned());
     let (state, name) = (Arc::clone(state), name.to_owned());
     blocking(move || {
@@ -110,18 +110,18 @@ async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) ->
 }
 
 /// Brings the definition file up to date, and gives the running resource its new size limit, options and addresses.
-pub(super) async fn update_definition(node: &Node, name: &str) -> Result<(), String> {
+pub(super) async fn update_definition(node: &Node, name: &str) -> Result<(), VolumeError> {
     let out = ReplySink::discarding();
     let _guard = node.resource_locks.acquire(name, Verb::Adjust, &out).await;
     // Read the state under the lock, so that it is not older than that of a start that has just finished.
     let Some(state) = node.try_manager().and_then(|manager| manager.current_state()) else {
-        return Err("this node has no quorum".into());
+        return Err(VolumeError::NoQuorum);
     };
     write_definition(node, &state, name).await?;
     if local_copy(&state, node, name).is_none() {
         return Ok(());
     }
-    adjust_running(node, name, &out).await.map_err(|error| format!("cannot apply the definition of {name}: {error}"))
+    adjust_running(node, name, &out).await.map_err(|error| VolumeError::Adjust { name: name.to_owned(), error })
 }
 
 async fn adjust_running(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {

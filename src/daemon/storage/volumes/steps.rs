@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::reconciler::VolumeTask;
-use super::{blocking, file_system, files, lock};
+use super::{VolumeError, blocking, file_system, files, lock};
 use crate::cluster::catalog::{Disk, Source, Step, StepResult, StoppedDisk, Volume};
 use crate::cluster::state::ClusterState;
 use crate::control::Verb;
@@ -49,12 +49,12 @@ pub(super) enum Unfinished {
     /// The step waits for something that is in progress.
     Waiting,
     /// The step has failed, for a reason that an operator may have to fix.
-    Failed(String),
+    Failed(VolumeError),
 }
 
-impl From<String> for Unfinished {
-    fn from(problem: String) -> Self {
-        Self::Failed(problem)
+impl<E: Into<VolumeError>> From<E> for Unfinished {
+    fn from(problem: E) -> Self {
+        Self::Failed(problem.into())
     }
 }
 
@@ -80,11 +80,11 @@ pub(super) async fn perform(
     state: &Arc<ClusterState>,
     step: &Step,
 ) -> Result<StepResult, Unfinished> {
-    let failed = |reason| StepResult::Failed { reason };
+    let failed = |error: VolumeError| StepResult::Failed { reason: error.to_string() };
     if let Step::BuildDisk { disk, .. } | Step::ExtendDisk { disk, .. } = step
         && let Err(hung) = require_responsive_pool(&task.node, state, disk).await
     {
-        return Ok(failed(hung.to_string()));
+        return Ok(failed(VolumeError::Pool(hung.into())));
     }
     match step.clone() {
         Step::BuildDisk { operation, disk, source, size, generation } => {
@@ -110,12 +110,12 @@ pub(super) async fn perform(
             confirm_stopped(&task.node, state, &task.name).await?;
             // The commit must know every client that the stop has disconnected.
             let manager = task.manager()?;
-            crate::daemon::resources::clients::record(&task.node, &manager).await.map_err(|error| error.to_string())?;
+            crate::daemon::resources::clients::record(&task.node, &manager).await?;
         }
         Step::Resize { size } => resize(&task.node, state, &task.name, size).await?,
         Step::Format { fs } => file_system::format(task, &fs).await?,
         Step::GrowFileSystem { size } => file_system::grow(task, state, size).await?,
-        _ => return Err(format!("this version cannot perform the step {step:?}").into()),
+        _ => return Err(VolumeError::UnknownStep { step: Box::new(step.clone()) }.into()),
     }
     Ok(StepResult::Done)
 }
@@ -125,13 +125,13 @@ async fn in_pool<T: Send + 'static>(
     node: &Node,
     state: &Arc<ClusterState>,
     disk: Disk,
-    work: impl FnOnce(&PoolStorage, &Disk) -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+    work: impl FnOnce(&PoolStorage, &Disk) -> Result<T, VolumeError> + Send + 'static,
+) -> Result<T, VolumeError> {
     let guard = node.volumes.disk_locks.acquire(&disk.id.to_string(), Verb::Adjust, &ReplySink::discarding()).await;
     let (state_dir, state) = (node.state_dir().to_owned(), Arc::clone(state));
     blocking(move || {
         let _guard = guard;
-        let pool = disk.pool.as_ref().ok_or_else(|| format!("{} was not created by shimai", disk.path))?;
+        let pool = disk.pool.as_ref().ok_or_else(|| VolumeError::Adopted { path: disk.path.clone() })?;
         work(&PoolStorage::open(&state_dir, state.catalog(), pool)?, &disk)
     })
     .await
@@ -155,7 +155,12 @@ struct NewContents {
     generation: u64,
 }
 
-async fn build(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, new: NewContents) -> Result<String, String> {
+async fn build(
+    task: &VolumeTask,
+    state: &Arc<ClusterState>,
+    disk: Disk,
+    new: NewContents,
+) -> Result<String, VolumeError> {
     let NewContents { operation, source, size, generation } = new;
     let (node, name, states) = (Arc::clone(&task.node), task.name.clone(), task.manager()?.consensus().state());
     let is_multi_copy = state.catalog().volumes.get(&name).is_some_and(Volume::will_be_multi_copy);
@@ -174,9 +179,9 @@ async fn build(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, new: Ne
         };
         // A disk without a generation is Inconsistent, so a resync fills it.
         let generation = (source != Source::Peer).then_some(generation);
-        let mut write_metadata = |path: &Path| {
+        let mut write_metadata = |path: &Path| -> Result<(), VolumeError> {
             crash_point("build:allocated");
-            create_initial_md(path, size, generation, slots).map_err(|error| error.to_string())?;
+            create_initial_md(path, size, generation, slots)?;
             crash_point("build:prepared");
             Ok(())
         };
@@ -187,36 +192,35 @@ async fn build(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, new: Ne
     .await
 }
 
-async fn extend(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, size: u64) -> Result<(), String> {
+async fn extend(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, size: u64) -> Result<(), VolumeError> {
     if disk.pool.is_some() {
-        return in_pool(&task.node, state, disk, move |pool, disk| pool.extend(disk, disk_bytes(size))).await;
+        return in_pool(&task.node, state, disk, move |pool, disk| Ok(pool.extend(disk, disk_bytes(size))?)).await;
     }
     blocking(move || {
         let (path, needed) = (&disk.path, if disk.meta_disk.is_some() { size } else { adopted_disk_bytes(size) });
         match File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0))) {
             Ok(bytes) if bytes >= needed => Ok(()),
-            Ok(bytes) => Err(format!(
-                "{path} has {bytes} bytes, and shimai does not extend an adopted disk; extend it to {needed} bytes first"
-            )),
-            Err(error) => Err(format!("cannot read the size of {path}: {error}")),
+            Ok(bytes) => Err(VolumeError::AdoptedTooSmall { path: path.clone(), bytes, needed }),
+            Err(error) => Err(VolumeError::ReadSize { path: path.clone(), error }),
         }
     })
     .await
 }
 
-async fn exists(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<bool, String> {
+async fn exists(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<bool, VolumeError> {
     if let Some(pool) = &disk.pool {
         // On a machine that has only lost its cluster log, a missing pool may be unmounted, and must not be set up again.
         let is_new = !files::has_used_pool(task.node.state_dir(), task.node.name(), pool, state.catalog());
-        let check = move |pool: &PoolStorage, disk: &Disk| {
+        let check = move |pool: &PoolStorage, disk: &Disk| -> Result<bool, VolumeError> {
             if is_new {
                 pool.set_up()?;
             }
-            pool.exists(disk)
+            Ok(pool.exists(disk)?)
         };
         return in_pool(&task.node, state, disk, check).await;
     }
-    blocking(move || Path::new(&disk.path).try_exists().map_err(|error| format!("{}: {error}", disk.path))).await
+    blocking(move || Path::new(&disk.path).try_exists().map_err(|error| VolumeError::Find { path: disk.path, error }))
+        .await
 }
 
 async fn remove(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<(), Unfinished> {
@@ -228,13 +232,15 @@ async fn remove(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Res
         running.resource().volumes.iter().any(|volume| volume.disk.as_ref() == Some(&disk.path))
     };
     if let Some(user) = task.node.names().into_iter().find(|name| task.node.find(name).is_some_and(uses_it)) {
-        return Err(format!("cannot remove {}: {user} is still up on this node", disk.path).into());
+        return Err(VolumeError::DiskInUse { path: disk.path, user }.into());
     }
     let (id, node, state) = (disk.id, Arc::clone(&task.node), Arc::clone(state));
     let begun = lock(&task.node.volumes.removals).remove(&id);
     let wait = if begun.is_some() { Duration::ZERO } else { REMOVAL_WAIT };
     let mut removal = begun.unwrap_or_else(|| {
-        spawn(async move { in_pool(&node, &state, disk, PoolStorage::remove).await.map_err(Unfinished::Failed) })
+        spawn(async move {
+            in_pool(&node, &state, disk, |pool, disk| Ok(pool.remove(disk)?)).await.map_err(Unfinished::Failed)
+        })
     });
     let Ok(ended) = timeout(wait, &mut removal).await else {
         lock(&task.node.volumes.removals).insert(id, removal);
@@ -262,8 +268,8 @@ async fn confirm_stopped(node: &Node, state: &ClusterState, name: &str) -> Resul
 }
 
 /// Reads the metadata of the copy of a volume that is stopped.
-async fn inspect(node: &Node, name: &str) -> Result<StoppedDisk, String> {
-    let resource = node.config_for(name).and_then(|config| node.resolve(&config, name)).map_err(|it| it.to_string())?;
+async fn inspect(node: &Node, name: &str) -> Result<StoppedDisk, VolumeError> {
+    let resource = node.config_for(name).and_then(|config| node.resolve(&config, name))?;
     let location = resource.volumes.first().and_then(|volume| {
         let paths = settings::backing_paths(volume)?;
         Some(MetadataLocation {
@@ -271,20 +277,19 @@ async fn inspect(node: &Node, name: &str) -> Result<StoppedDisk, String> {
             placement: settings::placement(&volume.meta),
         })
     });
-    let location = location.ok_or("the volume has no disk on this node")?;
+    let location = location.ok_or(VolumeError::NoDisk)?;
     if has_abandoned_requests(&location.path) {
-        return Err("the disk hangs; run the command again when its copy has left the in-sync set".into());
+        return Err(VolumeError::DiskHangs);
     }
     let mut disk = StoppedDisk::default();
-    (disk.generation, disk.is_clean) =
-        blocking(move || read_stopped_disk(&location).map_err(|it| it.to_string())).await?;
+    (disk.generation, disk.is_clean) = blocking(move || Ok(read_stopped_disk(&location)?)).await?;
     Ok(disk)
 }
 
 /// Returns the resource and its size in bytes, once this node serves it.
 pub(super) async fn serving(node: &Node, name: &str) -> Result<(Arc<RunningResource>, u64), Unfinished> {
     let running = node.find(name).ok_or(Unfinished::Waiting)?;
-    let status = running.status().await.map_err(|error| error.to_string())?;
+    let status = running.status().await?;
     let volume = status.volumes.first().filter(|_| status.role == Role::Primary).ok_or(Unfinished::Waiting)?;
     Ok((running, volume.size_sectors * SECTOR_BYTES))
 }
@@ -293,15 +298,15 @@ async fn resize(node: &Node, state: &ClusterState, name: &str, size: u64) -> Res
     let has_copy = |peer: &str| state.catalog().volumes.get(name).is_some_and(|it| it.copies.contains_key(peer));
     let (running, bytes) = serving(node, name).await?;
     if bytes < size {
-        let peers = running.status().await.map_err(|error| error.to_string())?.peers;
+        let peers = running.status().await?.peers;
         let is_awaited = |peer: &&PeerStatus| peer.connection < ConnectionState::Connected && has_copy(&peer.name);
         if let Some(peer) = peers.iter().find(is_awaited) {
-            return Err(format!("{name} grows when the copy on {} is connected again", peer.name).into());
+            return Err(VolumeError::CopyDisconnected { name: name.to_owned(), peer: peer.name.clone() }.into());
         }
         // Each copy zeroes the added range. A pair with a node of release 0.2.0 resyncs it instead.
         let sectors = Some(size / SECTOR_BYTES);
         let resize = Command::Resize { volume: 0, sectors, assume_peer_has_space: false, assume_clean: false };
-        running.command(resize).await.map_err(|error| format!("cannot resize {name}: {error}"))?;
+        running.command(resize).await.map_err(|error| VolumeError::Resize { name: name.to_owned(), error })?;
     }
     if let Some(warning) = local_devices::grow(node.run_dir(), &running, 0).await {
         tracing::warn!(resource = name, "{warning}");

@@ -1,0 +1,85 @@
+//! The errors of this node's pools.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::HungPool;
+use super::lvm_report::ReportError;
+use crate::cluster::catalog::CatalogError;
+use crate::control::split_brain::size;
+use crate::io::process::ProcessError;
+
+/// Why a pool cannot do what was asked.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::daemon) enum PoolError {
+    #[error("the cluster manager is not running")]
+    NoManager,
+    #[error("there is no pool {pool}")]
+    Unknown { pool: String },
+    #[error("pool {name} needs a newer version of shimai on this node")]
+    UnknownKind { name: String },
+    #[error(transparent)]
+    Hung(#[from] HungPool),
+    #[error("cannot {action} {}: {}", .path.display(), .source)]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
+    #[error("pool {pool} has {} free, but {} are needed", size(*.free), size(*.needed))]
+    NoRoom { pool: String, free: u64, needed: u64 },
+    #[error("the disk {} was not created in pool {}, so it is left unchanged", .path, .pool)]
+    OtherPool { path: String, pool: String },
+    #[error("the copy to {0} was cancelled")]
+    CopyCancelled(PathBuf),
+    #[error("{0} is on a replicated volume, but a pool needs a local disk")]
+    Replicated(PathBuf),
+    #[error("{0} is not an existing directory")]
+    NoDirectory(PathBuf),
+    #[error("shimaid keeps its own files in {path}; choose another directory")]
+    DaemonDirectory { path: PathBuf },
+    #[error("shimaid does not run as root and cannot write to {0}; run `shimai run-as-root` on that node")]
+    DirectoryNeedsRoot(PathBuf),
+    #[error("{path} is already the directory of pool {other}")]
+    DirectoryTaken { path: PathBuf, other: String },
+    #[error("{} is missing; mount the pool's file system, or set up a new one with `shimai pool create {} --dir {}`", .marker.display(), .pool, .path.display())]
+    NoMarker { marker: PathBuf, pool: String, path: PathBuf },
+    #[error("the path {0} is not valid UTF-8")]
+    NotUtf8(PathBuf),
+    #[error("cannot remove {path}: a resource or another program has locked it; stop that first")]
+    Locked { path: PathBuf },
+    #[error("{path} is not the file that shimai created; remove or rename it by hand")]
+    ForeignFile { path: PathBuf },
+    #[error("the thin pool {} is not active", .name)]
+    ThinPoolInactive { name: String },
+    #[error("{name} is not a thin pool")]
+    NotThinPool { name: String },
+    #[error("the thin pool of {name} is {percent}% full; extend it with lvextend, or delete snapshots")]
+    ThinPoolFull { name: String, percent: u8 },
+    #[error("pool {} has no thin snapshots", .pool)]
+    NoThinSnapshots { pool: String },
+    #[error("{name} is not the logical volume that shimai created; remove or rename it by hand")]
+    ForeignVolume { name: String },
+    #[error("the logical volume {name} is missing")]
+    MissingVolume { name: String },
+    #[error("LVM needs root, but shimaid does not run as root; run `shimai run-as-root` on that node")]
+    LvmNeedsRoot,
+    #[error("the program lvm is missing; install the package lvm2")]
+    LvmMissing,
+    #[error(transparent)]
+    LvmNotRun(#[from] ProcessError),
+    #[error("`lvm {name}` did not finish within {} seconds", .limit.as_secs())]
+    LvmTimedOut { name: String, limit: Duration },
+    #[error("`lvm {name}` failed: {}", .output)]
+    LvmFailed { name: String, output: String },
+    #[error(transparent)]
+    LvmReport(#[from] ReportError),
+}
+
+impl From<PoolError> for CatalogError {
+    fn from(error: PoolError) -> Self {
+        Self::new(error.to_string())
+    }
+}
+
+/// Returns a function that adds the action and the path to an I/O error.
+pub(super) fn failed<E: Into<io::Error>>(action: &'static str, path: &Path) -> impl Fn(E) -> PoolError {
+    move |error| PoolError::Io { action, path: path.to_owned(), source: error.into() }
+}

@@ -1,0 +1,75 @@
+//! The errors of taking and exporting a snapshot.
+
+use std::io;
+use std::path::PathBuf;
+
+use tokio::task::JoinError;
+
+use crate::cluster::catalog::{CatalogError, format_size};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::member_calls::AskError;
+use crate::daemon::storage::pools::PoolError;
+use crate::manager::agents::FreezeError;
+use crate::replica::refusal::Refusal;
+
+/// Why a snapshot, or one node's part of it, has failed.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::daemon) enum SnapshotError {
+    #[error("the snapshot was cancelled")]
+    Cancelled,
+    #[error("the manager has stopped")]
+    ManagerStopped,
+    #[error("{} lags behind the cluster log", .node)]
+    Lagging { node: String },
+    #[error("the resource is not running")]
+    NotRunning,
+    #[error("the resource is no longer Primary here")]
+    NotPrimary,
+    #[error("the I/O of {} is suspended", .volume)]
+    Suspended { volume: String },
+    #[error("the disk is not UpToDate")]
+    NotUpToDate,
+    #[error("{node} went offline")]
+    Offline { node: String },
+    #[error("{node} lost its disk before the snapshot was finished")]
+    DiskLost { node: String },
+    #[error("{node}: {source}")]
+    OnNode { node: String, source: Box<SnapshotError> },
+    #[error("pool {name} has {free} free, but {needed} are needed", free = format_size(*.free), needed = format_size(*.needed))]
+    NoRoom { name: String, free: u64, needed: u64 },
+    #[error("the snapshot would leave pool {name} no room to overwrite its volumes")]
+    NoRoomToOverwrite { name: String },
+    #[error("the thin pool {name} is too full for a snapshot")]
+    ThinPoolFull { name: String },
+    #[error("{path}: {error}")]
+    Flush {
+        path: PathBuf,
+        #[source]
+        error: io::Error,
+    },
+    #[error("cannot get random bytes: {error}")]
+    Random {
+        #[source]
+        error: io::Error,
+    },
+    #[error("{}", .0.sentence)]
+    Refused(Refusal),
+    #[error(transparent)]
+    Resource(#[from] RequestError),
+    #[error(transparent)]
+    Freeze(#[from] FreezeError),
+    #[error(transparent)]
+    Pool(#[from] PoolError),
+    #[error(transparent)]
+    Catalog(#[from] CatalogError),
+    #[error(transparent)]
+    Call(#[from] AskError),
+    #[error(transparent)]
+    Thread(#[from] JoinError),
+}
+
+impl From<&SnapshotError> for CatalogError {
+    fn from(error: &SnapshotError) -> Self {
+        Self::new(error.to_string())
+    }
+}

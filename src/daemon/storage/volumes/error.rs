@@ -1,0 +1,112 @@
+//! The errors of this node's work on catalog volumes.
+
+use std::io;
+use std::path::PathBuf;
+
+use super::file_system::ToolError;
+use crate::cluster::catalog::{CatalogError, Step};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::storage::pools::PoolError;
+use crate::engine::offline::OfflineError;
+use crate::manager::consensus::ProposeError;
+
+/// Why a step, or the preparation of a start, has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum VolumeError {
+    #[error("the manager has stopped")]
+    ManagerStopped,
+    #[error("this node has no quorum")]
+    NoQuorum,
+    #[error(transparent)]
+    Catalog(#[from] CatalogError),
+    #[error(transparent)]
+    Pool(#[from] PoolError),
+    #[error(transparent)]
+    Metadata(#[from] OfflineError),
+    #[error(transparent)]
+    Resource(#[from] RequestError),
+    #[error("this version cannot perform the step {step:?}")]
+    UnknownStep { step: Box<Step> },
+    #[error("cannot write {}: {error}", .path.display())]
+    Write {
+        path: PathBuf,
+        #[source]
+        error: io::Error,
+    },
+    #[error("cannot remove {}: {error}", .path.display())]
+    Remove {
+        path: PathBuf,
+        #[source]
+        error: io::Error,
+    },
+    #[error("{path}: {error}")]
+    Find {
+        path: String,
+        #[source]
+        error: io::Error,
+    },
+    #[error("cannot read the size of {path}: {error}")]
+    ReadSize {
+        path: String,
+        #[source]
+        error: io::Error,
+    },
+    #[error("{} was not created by shimai", .path)]
+    Adopted { path: String },
+    #[error("{path} has {bytes} bytes, and shimai does not extend an adopted disk; extend it to {needed} bytes first")]
+    AdoptedTooSmall { path: String, bytes: u64, needed: u64 },
+    #[error("cannot remove {}: {user} is still up on this node", .path)]
+    DiskInUse { path: String, user: String },
+    #[error("the volume has no disk on this node")]
+    NoDisk,
+    #[error("the disk hangs; run the command again when its copy has left the in-sync set")]
+    DiskHangs,
+    #[error("cannot apply the definition of {name}: {error}")]
+    Adjust {
+        name: String,
+        #[source]
+        error: RequestError,
+    },
+    #[error("cannot clear the failure of {name}: {error}")]
+    Cleanup {
+        name: String,
+        #[source]
+        error: ProposeError,
+    },
+    #[error("{name} grows when the copy on {} is connected again", .peer)]
+    CopyDisconnected { name: String, peer: String },
+    #[error("cannot resize {name}: {error}")]
+    Resize {
+        name: String,
+        #[source]
+        error: RequestError,
+    },
+    #[error("{warning}")]
+    DeviceNotGrown { warning: String },
+    #[error("the file system of {name} grows when it is mounted at {}", .directory)]
+    NotMounted { name: String, directory: String },
+    #[error("cannot format {name}: {why}")]
+    Format {
+        name: String,
+        #[source]
+        why: ToolError,
+    },
+    #[error("cannot detach the device that was used to format {name}: {why}")]
+    DetachFormatDevice {
+        name: String,
+        #[source]
+        why: ToolError,
+    },
+    #[error("cannot grow the file system of {name}: {why}")]
+    GrowFileSystem {
+        name: String,
+        #[source]
+        why: ToolError,
+    },
+}
+
+impl From<VolumeError> for RequestError {
+    fn from(error: VolumeError) -> Self {
+        CatalogError::new(error.to_string()).into()
+    }
+}
