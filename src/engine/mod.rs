@@ -59,7 +59,7 @@ pub use nbd::server::{errno, request_kind};
 pub(crate) use nbd::snapshot_reader::SnapshotExport;
 pub(crate) use resource::{CopyRequest, MultiCopySpec, PeerSpec};
 pub(crate) use resource::{Observation, ObservedVolume, ObserverCallback, SnapshotRequest, StoreNote};
-pub(crate) use resource::{Predecessor, ResumeFile, ResumeRequest, ResumeSpec};
+pub(crate) use resource::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
 pub use resync_order::ResyncOrder;
 pub use specification::{BackingPaths, LinkTls, NbdLimits, NbdListen, PeerAddresses, ResourceSpec, UndoSpec};
 pub(crate) use ublk::{UblkAttachment, UblkMessage};

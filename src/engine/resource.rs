@@ -34,7 +34,7 @@ use bytes::Bytes;
 
 pub(super) use self::checkpoints::Images;
 pub(crate) use self::copies::{CopyRequest, MultiCopySpec, PeerSpec};
-pub(crate) use self::resume::{Predecessor, ResumeFile, ResumeRequest, ResumeSpec};
+pub(crate) use self::resume::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
 pub(crate) use self::stores::StoreNote;
 pub(super) use self::volume_snapshots::SnapshotMessage;
 pub(crate) use self::volume_snapshots::SnapshotRequest;
@@ -664,7 +664,10 @@ impl ResourceLoop {
             }
             Control::HandlerExited { id, exit } => self.events.push_back(Event::HandlerEnded { id, exit }),
             Control::SnapshotResults(stored) => {
-                self.events.extend(stored.into_iter().map(|(ticket, result)| Event::Stored { ticket, result }));
+                self.events.extend(stored.into_iter().map(|(ticket, result)| Event::Stored {
+                    ticket,
+                    result: result.map_err(|error| error.to_string()),
+                }));
             }
             Control::SplitBrain { ranges_max, callback } => {
                 self.handle_events();

@@ -43,6 +43,15 @@ const QUIET_BYTES_MAX: usize = 20 << 10;
 /// socket.
 pub(super) const QUIET_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Why a stream cannot start a send or a receive.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PumpError {
+    #[error(transparent)]
+    Encrypt(#[from] std::io::Error),
+    #[error(transparent)]
+    Ring(#[from] RingError),
+}
+
 /// The reason why a stream will receive no more data.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReceiveEnd {
@@ -198,13 +207,11 @@ impl Stream {
         may_receive: bool,
         tags: (Tag, Tag),
         ring: &mut Ring,
-    ) -> Result<(), String> {
+    ) -> Result<(), PumpError> {
         let ready_bytes = if self.is_open() && !self.is_sending { self.waiting_bytes() } else { 0 };
         let is_held = self.send_delay.holds(now, ready_bytes);
         if let Some(tls_session) = self.tls_session.as_mut().filter(|_| self.state != StreamState::Ended && !is_held) {
-            tls_session
-                .encrypt(&mut self.outbox, self.inbox.pool(), self.state != StreamState::Open)
-                .map_err(|error| error.to_string())?;
+            tls_session.encrypt(&mut self.outbox, self.inbox.pool(), self.state != StreamState::Open)?;
         }
         if let StreamState::Draining { earliest, latest } = self.state
             && (self.outbox.is_empty() && earliest <= now || latest <= now)
@@ -225,7 +232,7 @@ impl Stream {
                 true => ring.send_quietly(socket, pieces, tag),
                 false => ring.push_tagged(Operation::SendMsg { socket, pieces }, tag),
             };
-            pushed.map_err(|refused| refused.to_string())?;
+            pushed.map_err(|refused| refused.reason)?;
             self.is_sending = true;
         }
         if !self.is_receiving
@@ -235,7 +242,7 @@ impl Stream {
             && !ring.is_full()
         {
             let operation = self.inbox.receive(self.descriptor.clone());
-            ring.push_tagged(operation, tags.0.encode()).map_err(|refused| refused.to_string())?;
+            ring.push_tagged(operation, tags.0.encode()).map_err(|refused| refused.reason)?;
             self.is_receiving = true;
         }
         Ok(())
@@ -337,12 +344,12 @@ impl Stream {
     }
 
     /// Handles a completed send. Returns the total number of bytes sent, before encryption.
-    pub(super) fn on_sent(&mut self, completion: &Completion) -> Result<u64, String> {
+    pub(super) fn on_sent<'a>(&mut self, completion: &'a Completion) -> Result<u64, &'a RingError> {
         self.is_sending = false;
         let total = self.outbox.on_sent();
         match &completion.result {
             Ok(_) => Ok(self.tls_session.as_mut().map_or(total, |tls_session| tls_session.on_sent(total))),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error),
         }
     }
 
@@ -435,7 +442,7 @@ mod tests {
                 ring.submit_and_wait(None).unwrap();
                 ring.completions(&mut completions);
             }
-            assert_eq!(stream.on_sent(&completions[0]), Ok(32));
+            assert_eq!(stream.on_sent(&completions[0]).unwrap(), 32);
         }
     }
 }

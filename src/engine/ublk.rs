@@ -35,6 +35,22 @@ pub(crate) enum UblkMessage {
     Close(u64),
 }
 
+/// Why a resource does not serve a device.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UblkRefusal {
+    #[error("{reason}")]
+    Export { reason: String },
+    #[error("the node has been demoted since the device was created")]
+    Demoted,
+    #[error("the volume is not served")]
+    NotServed,
+    #[error("cannot fetch requests from the ublk driver: {error}")]
+    Fetch {
+        #[source]
+        error: std::io::Error,
+    },
+}
+
 /// A device to serve.
 pub(crate) struct UblkAttachment {
     pub(crate) token: u64,
@@ -44,7 +60,7 @@ pub(crate) struct UblkAttachment {
     /// The period as Primary to which the device belongs.
     pub(crate) promotion_id: Option<u64>,
     /// Called when the device can be started, or with the reason for a refusal.
-    pub(crate) on_ready: Box<dyn FnOnce(Result<(), String>) + Send>,
+    pub(crate) on_ready: Box<dyn FnOnce(Result<(), UblkRefusal>) + Send>,
     pub(crate) on_closed: ClosedCallback,
 }
 
@@ -123,7 +139,7 @@ impl UblkQueues {
     pub(super) fn insert(&mut self, client: u64, volume: usize, attachment: UblkAttachment, ring: &mut Ring) -> bool {
         let UblkAttachment { token, queue, on_ready, on_closed, .. } = attachment;
         if let Err(error) = queue.fetch_all(ring, client << TAG_BITS) {
-            on_ready(Err(format!("cannot fetch requests from the ublk driver: {error}")));
+            on_ready(Err(UblkRefusal::Fetch { error }));
             return false;
         }
         let served = ServedQueue {

@@ -90,6 +90,6 @@ async fn serve(running: &Arc<RunningResource>, device: &KernelDevice, queue: Ubl
     };
     let connection = Connection { running: Arc::downgrade(running), token: device.token, closed };
     running.send_ublk(UblkMessage::Serve(Box::new(attachment))).map_err(|error| io::Error::other(error.to_string()))?;
-    ready.await.unwrap_or_else(|_| Err("the resource has stopped".into())).map_err(io::Error::other)?;
+    ready.await.map_err(|_| io::Error::other("the resource has stopped"))?.map_err(io::Error::other)?;
     Ok(connection)
 }

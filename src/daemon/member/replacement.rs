@@ -31,7 +31,7 @@ use crate::daemon::host::node::ShutdownPhase;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::resources::operate;
 use crate::daemon::resources::running::RunningResource;
-use crate::engine::ResumeRequest;
+use crate::engine::{ReplaceRefusal, ResumeRequest};
 use crate::io::{clock, descriptor_limit};
 use crate::manager::agents::check_devices_outlive_daemon;
 use crate::model::state::{ConnectionState, Role};
@@ -133,7 +133,7 @@ async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
             return Err(refusal(why, Some(format!("resource move {name} NODE --promoted"))));
         }
         let checked = tokio::time::timeout(STEP_TIMEOUT, check_resource(node, &running)).await;
-        let result = checked.unwrap_or_else(|_| Err("it does not respond".to_owned()));
+        let result = checked.unwrap_or(Err(Obstacle::Unresponsive));
         result.map_err(|why| refusal(format!("{name} could not continue: {why}"), Some(format!("why {name}"))))?;
     }
     match node.try_manager() {
@@ -156,39 +156,61 @@ fn own_arguments() -> impl Iterator<Item = OsString> {
     std::env::args_os().skip(1)
 }
 
+/// Why the installed program, or a running resource, prevents a replacement.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("it does not respond")]
+    Unresponsive,
+    #[error(transparent)]
+    ProgramNotRun(#[from] std::io::Error),
+    #[error("{}", .first_line.clone().unwrap_or_else(|| status.to_string()))]
+    ProgramFailed { first_line: Option<String>, status: std::process::ExitStatus },
+    #[error("it is StandAlone or has a detached disk, and the new daemon would connect or attach it")]
+    Altered,
+    #[error("it has options that are not in its configuration file; put them there and run `shimai adjust`")]
+    Overrides,
+    #[error("its peer runs kernel DRBD, so the cluster does not promote it again")]
+    KernelPeer,
+    #[error(
+        "it has no peer, and the cluster hands only a replicated resource to the new daemon; stop it first, or restart the daemon"
+    )]
+    NoPeer,
+    #[error(transparent)]
+    Resource(#[from] RequestError),
+    #[error(transparent)]
+    Engine(ReplaceRefusal),
+}
+
 /// Has the program parse this daemon's arguments. Release 0.1.0 refuses the additional one.
-async fn check_program(program: &Path) -> Result<(), String> {
+async fn check_program(program: &Path) -> Result<(), Obstacle> {
     let mut command = tokio::process::Command::new(program);
     command.args(own_arguments()).arg("--check-replacement").stdin(Stdio::null()).kill_on_drop(true);
-    let output =
-        tokio::time::timeout(STEP_TIMEOUT, command.output()).await.map_err(|_| "it does not respond".to_owned())?;
-    let output = output.map_err(|error| error.to_string())?;
+    let output = tokio::time::timeout(STEP_TIMEOUT, command.output()).await.map_err(|_| Obstacle::Unresponsive)??;
+
     let first_line = String::from_utf8_lossy(&output.stderr).lines().next().map(str::to_owned);
-    if output.status.success() { Ok(()) } else { Err(first_line.unwrap_or_else(|| output.status.to_string())) }
+    if output.status.success() { Ok(()) } else { Err(Obstacle::ProgramFailed { first_line, status: output.status }) }
 }
 
 /// The next daemon brings a resource up as its configuration file says, so nothing may differ from that on purpose.
-async fn check_resource(node: &Node, running: &RunningResource) -> Result<(), String> {
-    let (name, status) = (running.name(), running.status().await.map_err(|error| error.to_string())?);
+async fn check_resource(node: &Node, running: &RunningResource) -> Result<(), Obstacle> {
+    let (name, status) = (running.name(), running.status().await?);
     let is_standalone = status.peers.iter().any(|peer| peer.connection == ConnectionState::StandAlone);
     if is_standalone || !operate::to_attach(running, &status).is_empty() {
-        return Err("it is StandAlone or has a detached disk, and the new daemon would connect or attach it".to_owned());
+        return Err(Obstacle::Altered);
     }
     if !running.overrides().is_empty() {
-        return Err(
-            "it has options that are not in its configuration file; put them there and run `shimai adjust`".to_owned()
-        );
+        return Err(Obstacle::Overrides);
     }
     if node.has_grants(name) == Some(false) && status.role == Role::Primary {
-        return Err("its peer runs kernel DRBD, so the cluster does not promote it again".to_owned());
+        return Err(Obstacle::KernelPeer);
     }
     if node.has_grants(name) == Some(true) && status.role == Role::Primary && status.peers.is_empty() {
-        return Err("it has no peer, and the cluster hands only a replicated resource to the new daemon; stop it first, or restart the daemon".to_owned());
+        return Err(Obstacle::NoPeer);
     }
     let configuration = node.predecessors.configuration_of(name);
     let config = node.config(configuration.as_deref().and_then(Path::to_str));
-    config.and_then(|config| node.resolve(&config, name)).map_err(|error| error.to_string())?;
-    running.request_resume(ResumeRequest::Check).await.map_err(|error| error.to_string())?
+    config.and_then(|config| node.resolve(&config, name))?;
+    running.request_resume(ResumeRequest::Check).await?.map_err(Obstacle::Engine)
 }
 
 async fn start(node: Arc<Node>) -> Result<(), RequestError> {

@@ -398,7 +398,7 @@ impl NbdClient {
         }
         let tags = (Tag::NbdReceive(self.id), Tag::NbdSend(self.id));
         if let Err(reason) = self.stream.pump(now, self.may_accept_input() && !self.session.wants_pause(), tags, ring) {
-            self.on_socket_error(&reason, now, ring);
+            self.on_socket_error(&reason.to_string(), now, ring);
         }
         let holds_memory = self.stream.is_open() && !self.was_busy && self.payload_bytes_held() > 0;
         self.holds_memory_since = holds_memory.then(|| self.holds_memory_since.unwrap_or(now));

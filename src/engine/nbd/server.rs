@@ -30,7 +30,7 @@ use crate::engine::specification::{NbdLimits, NbdListen};
 use crate::engine::stream;
 use crate::engine::stream::{ReceiveEnd, Stream};
 use crate::engine::tag::Tag;
-use crate::engine::ublk::{UblkMessage, UblkQueues};
+use crate::engine::ublk::{UblkMessage, UblkQueues, UblkRefusal};
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
 use crate::io::descriptor_limit::percent_in_use;
@@ -266,10 +266,14 @@ impl NbdServer {
             UblkMessage::Close(token) => return self.ublk.close(Some(token), "it was detached"),
             UblkMessage::Serve(attachment) => *attachment,
         };
-        let refusal = exports.find(&attachment.export).and_then(|export| export.refusal).or_else(|| {
-            let is_demoted = exports.resource.promotion_id() != attachment.promotion_id;
-            is_demoted.then(|| "the node has been demoted since the device was created".to_owned())
-        });
+        let refusal = exports
+            .find(&attachment.export)
+            .and_then(|export| export.refusal)
+            .map(|reason| UblkRefusal::Export { reason })
+            .or_else(|| {
+                let is_demoted = exports.resource.promotion_id() != attachment.promotion_id;
+                is_demoted.then_some(UblkRefusal::Demoted)
+            });
         match (exports.resolve(&attachment.export), refusal) {
             (open @ Some(OpenExport::Volume(volume)), None) if self.is_accepting => {
                 self.next_client += 1;
@@ -278,7 +282,7 @@ impl NbdServer {
                     events.extend(update_open_count(&mut self.open_counts, open, 1));
                 }
             }
-            (_, refusal) => (attachment.on_ready)(Err(refusal.unwrap_or_else(|| "the volume is not served".into()))),
+            (_, refusal) => (attachment.on_ready)(Err(refusal.unwrap_or(UblkRefusal::NotServed))),
         }
     }
 
@@ -352,7 +356,7 @@ impl NbdServer {
         let Some(client) = self.clients.mark_for_service(id) else { return };
         (client.active_at, client.holds_memory_since) = (now, None);
         if let Err(reason) = client.stream.on_sent(completion) {
-            client.on_socket_error(&reason, now, ring);
+            client.on_socket_error(&reason.to_string(), now, ring);
         }
     }
 

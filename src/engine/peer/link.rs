@@ -27,7 +27,7 @@ use crate::engine::stream::{ReceiveEnd, Stream};
 use crate::engine::tag::Tag;
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
-use crate::io::ring::{Completion, Operation, Ring};
+use crate::io::ring::{Completion, Operation, Ring, RingError};
 use crate::io::tcp::{self, SocketError};
 use crate::model::ids::SocketId;
 use crate::model::state::ConnectionState;
@@ -84,6 +84,21 @@ struct UnverifiedPeer {
     until: Instant,
 }
 
+/// Why no connection to a peer has come about.
+#[derive(Debug, thiserror::Error)]
+enum ConnectError {
+    #[error("there is no such peer")]
+    NoPeer,
+    #[error(transparent)]
+    Socket(#[from] SocketError),
+    #[error(transparent)]
+    Ring(#[from] RingError),
+    #[error("TLS: {error}")]
+    Tls { error: Box<dyn std::error::Error> },
+    #[error("{}; check that the peer also has `tls yes` and a certificate for its name", .0.reason)]
+    Handshake(FailedSocket),
+}
+
 /// Whether a socket was dialled or accepted, with the peer's index.
 #[derive(Clone, Copy, Debug)]
 enum Origin {
@@ -92,13 +107,13 @@ enum Origin {
 }
 
 impl Origin {
-    fn event(self, socket: Result<SocketId, String>) -> Option<Event> {
+    fn event(self, socket: Result<SocketId, ConnectError>) -> Option<Event> {
         match (self, socket) {
             (Self::Dialled(peer), Ok(socket)) => Some(Event::Dialled { peer, socket }),
-            (Self::Dialled(peer), Err(reason)) => Some(Event::DialFailed { peer, reason }),
+            (Self::Dialled(peer), Err(reason)) => Some(Event::DialFailed { peer, reason: reason.to_string() }),
             (Self::Accepted(peer), Ok(socket)) => Some(Event::Accepted { peer, socket }),
             (Self::Accepted(_), Err(reason)) => {
-                tracing::warn!(reason, "a connection from the peer's address was closed");
+                tracing::warn!(reason = reason.to_string(), "a connection from the peer's address was closed");
                 None
             }
         }
@@ -222,7 +237,7 @@ impl PeerLinks {
         let (id, Origin::Dialled(peer) | Origin::Accepted(peer)) = (self.take_id(), origin);
         let tls = match self.peers[peer].tls_name.as_ref().map(|name| self.begin_tls(origin, name)).transpose() {
             Ok(tls) => tls,
-            Err(error) => return origin.event(Err(format!("TLS: {error}"))),
+            Err(error) => return origin.event(Err(ConnectError::Tls { error })),
         };
         let is_known = tls.is_none();
         let mut stream =
@@ -277,20 +292,19 @@ impl PeerLinks {
     /// Starts connecting to a peer from the configured local address.
     pub(in crate::engine) fn dial(&mut self, peer: usize, ring: &mut Ring, events: &mut VecDeque<Event>) {
         if let Err(reason) = self.try_dial(peer, ring) {
-            events.push_back(Event::DialFailed { peer, reason });
+            events.push_back(Event::DialFailed { peer, reason: reason.to_string() });
         }
     }
 
-    fn try_dial(&mut self, peer: usize, ring: &mut Ring) -> Result<(), String> {
-        let addresses = self.peers.get(peer).ok_or("there is no such peer")?;
+    fn try_dial(&mut self, peer: usize, ring: &mut Ring) -> Result<(), ConnectError> {
+        let addresses = self.peers.get(peer).ok_or(ConnectError::NoPeer)?;
         let address: SocketAddr = addresses.peer;
-        let socket = tcp::connecting(address, Some(addresses.mine.ip()), &addresses.stream)
-            .map_err(|error| error.to_string())?;
+        let socket = tcp::connecting(address, Some(addresses.mine.ip()), &addresses.stream)?;
         let socket = Descriptor::from(socket);
         let timeout = self.connect_timeouts.get(peer).copied();
         let id = self.take_id();
         let operation = Operation::Connect { socket: socket.clone(), address, timeout };
-        ring.push_tagged(operation, Tag::PeerDial(id).encode()).map_err(|refused| refused.to_string())?;
+        ring.push_tagged(operation, Tag::PeerDial(id).encode()).map_err(|refused| refused.reason)?;
         self.dials.insert(id, Dial { peer, socket });
         Ok(())
     }
@@ -384,7 +398,7 @@ impl PeerLinks {
         let socket = SocketId(id);
         match stream.on_sent(completion) {
             Ok(total) => events.extend(is_known.then_some(Event::Sent { socket, total })),
-            Err(reason) => return Some(FailedSocket { socket, reason }),
+            Err(reason) => return Some(FailedSocket { socket, reason: reason.to_string() }),
         }
         None
     }
@@ -402,10 +416,7 @@ impl PeerLinks {
             if let Origin::Accepted(_) = origin {
                 self.rejection = Some(format!("an incoming connection failed: {}", failed.reason));
             }
-            events.extend(origin.event(Err(format!(
-                "{}; check that the peer also has `tls yes` and a certificate for its name",
-                failed.reason
-            ))));
+            events.extend(origin.event(Err(ConnectError::Handshake(failed))));
             return socket.stream.end(now, Closing::Drained, ring);
         }
         // The replica is notified only once, on the transition from open. Anything that it queues afterwards is
@@ -453,7 +464,7 @@ impl PeerLinks {
             socket.stream.is_awaited = is_awaited;
             let tags = (Tag::PeerReceive(*id), Tag::PeerSend(*id));
             if let Err(reason) = socket.stream.pump(now, !socket.is_throttled, tags, ring) {
-                broken.push(FailedSocket { socket: SocketId(*id), reason });
+                broken.push(FailedSocket { socket: SocketId(*id), reason: reason.to_string() });
             } else if socket.unverified.as_ref().is_some_and(|unverified| unverified.until <= now) {
                 broken.push(FailedSocket { socket: SocketId(*id), reason: "TLS: no handshake in time".into() });
             }

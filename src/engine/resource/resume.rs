@@ -85,12 +85,23 @@ impl ResumeSpec {
     }
 }
 
+/// Why the next daemon could not continue what a resource does.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReplaceRefusal {
+    #[error("a backup is reading its checkpoint")]
+    Backup,
+    #[error("its I/O is suspended")]
+    Suspended,
+    #[error(transparent)]
+    Promotion(ResumeRefusal),
+}
+
 /// A request to a resource's thread that concerns the next daemon.
 pub(crate) enum ResumeRequest {
     /// Asks for [`Resource::promotion_id`].
     PromotionId(Box<dyn FnOnce(Option<u64>) + Send>),
     /// Asks whether the next daemon could continue what this resource does, or why not.
-    Check(Box<dyn FnOnce(Result<(), String>) + Send>),
+    Check(Box<dyn FnOnce(Result<(), ReplaceRefusal>) + Send>),
     /// Ends all client connections without replies, and keeps the record through the next demotion.
     Pause(Box<dyn FnOnce(()) + Send>),
 }
@@ -135,14 +146,14 @@ impl ResourceLoop {
         }
     }
 
-    fn check_replaceable(&self) -> Result<(), String> {
+    fn check_replaceable(&self) -> Result<(), ReplaceRefusal> {
         if self.images.is_some() {
-            return Err("a backup is reading its checkpoint".to_owned());
+            return Err(ReplaceRefusal::Backup);
         }
         if self.resource.status(self.now).suspended.any() {
-            return Err("its I/O is suspended".to_owned());
+            return Err(ReplaceRefusal::Suspended);
         }
-        self.resource.check_resumable().map_err(|refusal| refusal.to_string())
+        self.resource.check_resumable().map_err(ReplaceRefusal::Promotion)
     }
 
     /// An error reply would reach the applications, but a client whose connection ends sends its requests again.

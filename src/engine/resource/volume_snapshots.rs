@@ -94,6 +94,18 @@ fn refusal(message: impl Into<String>) -> Refusal {
     Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
 }
 
+/// Why a client's read of a snapshot cannot start.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error("the snapshot was deleted")]
+    Deleted,
+    #[error("cannot start a helper thread: {error}")]
+    Thread {
+        #[source]
+        error: std::io::Error,
+    },
+}
+
 impl ResourceLoop {
     pub(super) fn on_snapshot_message(&mut self, message: SnapshotMessage) {
         match message {
@@ -152,7 +164,7 @@ impl ResourceLoop {
         }
         for (snapshot, id, command) in std::mem::take(&mut self.nbd.snapshot_commands) {
             if let Err(reason) = self.read_snapshot(snapshot, id, command) {
-                self.nbd.send_reply(id, Reply::Error(NbdErrno::EIO, reason));
+                self.nbd.send_reply(id, Reply::Error(NbdErrno::EIO, reason.to_string()));
             }
         }
         let has_checkpoints = !self.spec.settings.volumes.is_empty() && !self.resource.checkpoints(VOLUME).is_empty();
@@ -256,9 +268,9 @@ impl ResourceLoop {
         self.volume_snapshots.exports.iter().filter_map(uri).collect()
     }
 
-    fn read_snapshot(&mut self, snapshot: u64, id: RequestId, command: CommandKind) -> Result<(), String> {
+    fn read_snapshot(&mut self, snapshot: u64, id: RequestId, command: CommandKind) -> Result<(), ReadError> {
         let VolumeSnapshots { exports, readers, .. } = &mut self.volume_snapshots;
-        let export = exports.iter().find(|export| export.id == snapshot).ok_or("the snapshot was deleted")?;
+        let export = exports.iter().find(|export| export.id == snapshot).ok_or(ReadError::Deleted)?;
         let reader = match readers.entry(snapshot) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
@@ -266,7 +278,7 @@ impl ResourceLoop {
                 let reply =
                     move |id, reply| mailbox.send_blocking(Control::Snapshot(SnapshotMessage::Replied(id, reply)));
                 let started = SnapshotReader::start(export.path.clone(), reply);
-                entry.insert(started.map_err(|error| format!("cannot start a helper thread: {error}"))?)
+                entry.insert(started.map_err(|error| ReadError::Thread { error })?)
             }
         };
         reader.submit(id, command);

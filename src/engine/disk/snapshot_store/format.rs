@@ -16,6 +16,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::error::StoreError;
 use crate::model::zeroes::is_zero;
 use crate::replica::snapshot::DiskMark;
 
@@ -110,15 +111,15 @@ impl RecordHeader {
 }
 
 /// Encodes the file header.
-pub(super) fn encode_header(header: &SnapshotHeader) -> Result<Vec<u8>, String> {
-    let json = serde_json::to_vec(header).map_err(|error| error.to_string())?;
+pub(super) fn encode_header(header: &SnapshotHeader) -> Result<Vec<u8>, StoreError> {
+    let json = serde_json::to_vec(header)?;
     let mut bytes = MAGIC.to_vec();
     for number in [VERSION, json.len() as u32, crc32c::crc32c(&json)] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }
     bytes.extend_from_slice(&json);
     if bytes.len() as u64 > DURABLE_OFFSET {
-        return Err("the names are too long for a snapshot's header".to_owned());
+        return Err(StoreError::NamesTooLong);
     }
     bytes.resize(DURABLE_OFFSET as usize, 0);
     bytes.extend_from_slice(&encode_durable(HEADER_BYTES));

@@ -10,6 +10,7 @@
 //!
 //! `replica::split_brain::snapshot` decides which blocks are saved and when.
 
+mod error;
 mod expiry;
 mod file;
 mod format;
@@ -23,12 +24,13 @@ use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::error::StoreError;
 use self::expiry::Expiry;
 use self::file::StoreFile;
 pub use self::format::SnapshotHeader;
@@ -69,7 +71,7 @@ enum Work {
 }
 
 /// The results of a batch of operations, each with its ticket.
-pub(in crate::engine) type BatchResults = Vec<(Ticket, Result<Bytes, String>)>;
+pub(in crate::engine) type BatchResults = Vec<(Ticket, Result<Bytes, Arc<StoreError>>)>;
 
 /// The event loop's handle to a resource's undo snapshots and their worker thread.
 #[derive(Debug)]
@@ -247,9 +249,8 @@ fn sync_directory(directory: &Path) -> io::Result<()> {
     std::fs::File::open(directory)?.sync_all()
 }
 
-fn no_space_message(directory: &Path, reserve_bytes: u64) -> String {
-    let (directory, mebibytes) = (directory.display(), reserve_bytes >> 20);
-    format!("{directory} would have less than the reserved {mebibytes} MiB free (split-brain-undo-reserve)")
+fn no_space(directory: &Path, reserve_bytes: u64) -> StoreError {
+    StoreError::NoSpace { directory: directory.to_owned(), mebibytes: reserve_bytes >> 20 }
 }
 
 /// The state of the thread that reads and writes the snapshot files.
@@ -274,7 +275,7 @@ impl SnapshotWorker {
     }
 
     fn perform(&mut self, batch: Vec<Job>) -> BatchResults {
-        let mut results: Vec<(Ticket, SnapshotKey, Result<Bytes, String>)> = Vec::new();
+        let mut results: Vec<(Ticket, SnapshotKey, Result<Bytes, StoreError>)> = Vec::new();
         let mut touched = BTreeSet::new();
         self.update_free_bytes();
         for Job { key, ticket, work } in batch {
@@ -285,16 +286,23 @@ impl SnapshotWorker {
             let result = self.begin(key, work, &mut touched);
             results.push((ticket, key, result));
         }
-        let failed: BTreeMap<SnapshotKey, String> =
-            touched.into_iter().filter_map(|key| Some((key, self.stores.get_mut(&key)?.sync().err()?))).collect();
-        let finish = |(ticket, key, result): (Ticket, SnapshotKey, Result<Bytes, String>)| match failed.get(&key) {
-            Some(error) => (ticket, result.and(Err(error.clone()))),
-            None => (ticket, result),
+        let failed: BTreeMap<SnapshotKey, Arc<StoreError>> = touched
+            .into_iter()
+            .filter_map(|key| Some((key, self.stores.get_mut(&key)?.sync().err().map(Arc::new)?)))
+            .collect();
+        let finish = |(ticket, key, result): (Ticket, SnapshotKey, Result<Bytes, StoreError>)| match failed.get(&key) {
+            Some(error) => (ticket, result.map_err(Arc::new).and(Err(Arc::clone(error)))),
+            None => (ticket, result.map_err(Arc::new)),
         };
         results.into_iter().map(finish).collect()
     }
 
-    fn begin(&mut self, key: SnapshotKey, work: Work, touched: &mut BTreeSet<SnapshotKey>) -> Result<Bytes, String> {
+    fn begin(
+        &mut self,
+        key: SnapshotKey,
+        work: Work,
+        touched: &mut BTreeSet<SnapshotKey>,
+    ) -> Result<Bytes, StoreError> {
         let nothing = Bytes::new();
         let operation = match work {
             Work::Begin(header) => {
@@ -314,11 +322,11 @@ impl SnapshotWorker {
             Work::WriteTimes(_) => return Ok(nothing),
             Work::Other(operation) => operation,
         };
-        let store = self.stores.get_mut(&key).ok_or("there is no such snapshot")?;
+        let store = self.stores.get_mut(&key).ok_or(StoreError::NoSnapshot)?;
         match operation {
             StoreOperation::Save { first, payload } => {
                 let left = self.free_bytes.checked_sub(payload.len() as u64);
-                self.free_bytes = left.ok_or_else(|| no_space_message(&self.directory, self.reserve_bytes))?;
+                self.free_bytes = left.ok_or_else(|| no_space(&self.directory, self.reserve_bytes))?;
                 store.save(first.0, &payload)?;
             }
             StoreOperation::Seal(mark) => store.seal(mark)?,
@@ -330,20 +338,20 @@ impl SnapshotWorker {
         Ok(nothing)
     }
 
-    fn create(&mut self, key: SnapshotKey, header: SnapshotHeader) -> Result<(), String> {
+    fn create(&mut self, key: SnapshotKey, header: SnapshotHeader) -> Result<(), StoreError> {
         let directory = self.directory.clone();
-        let text = |error: io::Error| format!("{}: {error}", directory.display());
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.directory).map_err(text)?;
+        let failed = |error| StoreError::Io { path: directory.clone(), error };
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.directory).map_err(failed)?;
         self.update_free_bytes();
         if self.free_bytes == 0 {
-            return Err(no_space_message(&self.directory, self.reserve_bytes));
+            return Err(no_space(&self.directory, self.reserve_bytes));
         }
         let path = self.directory.join(file_name(&header.resource, header.volume, key.1));
         let store = StoreFile::create(&path, header)?;
         // The directory entry must be as durable as the file's contents.
         let synced = sync_directory(&self.directory);
         self.stores.insert(key, store);
-        synced.map_err(text)
+        synced.map_err(failed)
     }
 
     /// Updates `free_bytes`. If the free space cannot be determined, it is assumed to be sufficient.

@@ -11,6 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::error::StoreError;
 use super::file::StoreFile;
 use super::{SnapshotKey, sync_directory};
 use crate::engine::specification::UndoSpec;
@@ -54,7 +55,7 @@ enum FileState {
     /// A newer snapshot has superseded this one.
     Obsolete(StoreFile),
     Unfinished,
-    Unusable(String),
+    Unusable(StoreError),
 }
 
 /// The state of a volume's newer snapshot file, which determines what happens to an older one.
@@ -101,7 +102,7 @@ pub(super) fn scan(spec: &UndoSpec, settings: &Settings) -> ScanResult {
             }
             FileState::Unusable(reason) => {
                 newer.insert(key.0, NewerFile::Unusable);
-                mark_unusable(resource, path, &reason);
+                mark_unusable(resource, path, &reason.to_string());
             }
         }
     }
@@ -115,7 +116,7 @@ pub(super) fn scan(spec: &UndoSpec, settings: &Settings) -> ScanResult {
 
 fn classify(path: &Path, newer: Option<NewerFile>) -> FileState {
     if newer == Some(NewerFile::Unusable) {
-        return FileState::Unusable(format!("{}: an unusable snapshot may have replaced it", path.display()));
+        return FileState::Unusable(StoreError::Superseded(path.to_owned()));
     }
     match StoreFile::open(path) {
         Ok(Some(store)) if newer.is_some() => FileState::Obsolete(store),

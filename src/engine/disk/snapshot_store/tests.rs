@@ -182,7 +182,7 @@ fn reading_a_corrupt_block_fails() {
     std::fs::write(&path, &bytes).unwrap();
     let store = StoreFile::open(&path).unwrap().unwrap();
     assert!(store.read_sectors(5 * 8, BLOCK as u64).is_ok());
-    assert!(store.read_sectors(6 * 8, BLOCK as u64).unwrap_err().contains("block 6 is damaged"));
+    assert!(store.read_sectors(6 * 8, BLOCK as u64).unwrap_err().to_string().contains("block 6 is damaged"));
 }
 
 /// Corruption in the durable part must fail `open` and leave the file unchanged, instead of silently shortening the
@@ -296,7 +296,7 @@ fn create_never_overwrites_an_existing_file() {
     let files = Fixture::new();
     let path = files.create_sealed(1);
     let before = std::fs::read(&path).unwrap();
-    assert!(StoreFile::create(&path, header()).unwrap_err().contains("exists"));
+    assert!(StoreFile::create(&path, header()).unwrap_err().to_string().contains("exists"));
     assert_eq!(std::fs::read(&path).unwrap(), before);
 }
 
@@ -343,7 +343,7 @@ fn store_refuses_to_use_the_reserved_space() {
     perform(0, save()).unwrap();
     let words = "would have less than the reserved 17592186044415 MiB free (split-brain-undo-reserve)";
     for work in [save(), Work::Begin(Box::new(header()))] {
-        let refused = perform(u64::MAX, work).unwrap_err();
+        let refused = perform(u64::MAX, work).unwrap_err().to_string();
         assert!(refused.contains(words), "{refused}");
     }
 }
