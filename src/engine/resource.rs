@@ -16,12 +16,15 @@
 
 mod attach;
 mod checkpoints;
+mod control;
 mod copies;
 mod differences;
 mod faulty_disks;
 mod observer;
 mod resume;
+mod resync_turns;
 mod shared_port;
+mod shutdown;
 mod sizes;
 mod stores;
 mod undo;
@@ -35,41 +38,38 @@ use bytes::Bytes;
 pub(super) use self::checkpoints::Images;
 pub(crate) use self::copies::{CopyRequest, MultiCopySpec, PeerSpec};
 pub(crate) use self::resume::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
+use self::resync_turns::ResyncTurns;
+use self::shutdown::Shutdown;
 pub(crate) use self::stores::StoreNote;
 pub(super) use self::volume_snapshots::SnapshotMessage;
 pub(crate) use self::volume_snapshots::SnapshotRequest;
 use super::alarm::DeadlineTimers;
-use super::disk::diskless_reasons::{DiskCommand, DiskReasons};
+use super::disk::diskless_reasons::DiskReasons;
 use super::disk::generations_file::GenerationsFiles;
 use super::disk::local::LocalDisks;
 use super::disk::size_record;
 use super::disk::snapshot_store::SnapshotStore;
-use super::handle::{Control, EngineError, ReplyCallback, ResourceMailbox};
+use super::handle::{EngineError, ReplyCallback, ResourceMailbox};
 use super::handlers;
 use super::meter::RequestMeter;
 use super::nbd::client::split_request_id;
-use super::nbd::exports::{Exports, export_names};
+use super::nbd::exports::Exports;
 use super::nbd::server::NbdServer;
 use super::peer::link::PeerLinks;
 use super::specification::{Extensions, PeerAddresses, ResourceSpec};
 use super::stream::{QUIET_CHECK_INTERVAL, ReceiveEnd, Stream};
 use super::tag::Tag;
 use super::tls_handshakes::HandshakeThread;
-use crate::control::refusal::ConfigurationRefusal;
-use crate::control::status::{PathStatus, ResourceStatus};
-use crate::control::vitals::Vitals;
 use crate::io::backend::Backend;
 use crate::io::buffer::BufferPool;
 use crate::io::clock;
-use crate::io::ring::{Completion, Operation, Ring};
+use crate::io::ring::{Completion, Ring};
 use crate::model::ids::{CheckpointId, CommandId, RequestId};
 use crate::model::state::{DiskState, Role};
 use crate::model::time::Instant;
 use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
-use crate::replica::event::{Command, Event, Request, RequestKind};
-use crate::replica::refusal::{Code, Refusal};
+use crate::replica::event::{Event, Request, RequestKind};
 use crate::replica::settings::Settings;
-use crate::replica::store::StoreEvent;
 use crate::replica::{Resource, TenureFacts};
 use crate::wire::packet::ReplicationProtocol;
 pub(crate) use observer::{Observation, ObservedVolume, ObserverCallback};
@@ -82,21 +82,6 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long unused pool memory is kept for the next burst.
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The phase of the thread's shutdown, with the callbacks to notify. A stop request during a shutdown joins the
-/// existing ones.
-enum StopPhase {
-    /// No stop was requested.
-    Running,
-    /// Waiting for the NBD clients to close.
-    Clients(Vec<ReplyCallback>),
-    /// Waiting for the replica to complete `Down`.
-    Replica(Vec<ReplyCallback>),
-    /// Waiting for the peer sockets and disk I/O to drain.
-    Sockets(Vec<ReplyCallback>),
-    /// The loop exits immediately.
-    Now,
-}
 
 pub(super) struct ResourceLoop {
     pub(super) spec: ResourceSpec,
@@ -114,13 +99,10 @@ pub(super) struct ResourceLoop {
     /// Why each diskless volume has no disk, for the status.
     reasons: DiskReasons,
     recoveries: Vec<faulty_disks::DiskRecovery>,
-    stopping: StopPhase,
+    shutdown: Shutdown,
     /// The facts most recently reported to the cluster manager.
     pub(super) reported_facts: Option<TenureFacts>,
-    /// For each volume, whether it blocks other volumes' resyncs (`resync-after`).
-    blocks_resync: Vec<bool>,
-    /// For each volume, whether another volume blocks its resync.
-    is_resync_blocked: Vec<bool>,
+    resync_turns: ResyncTurns,
     resync_budget: super::resync_budget::BudgetShare,
     /// Whether a poll of the mailbox is in the ring.
     is_polling: bool,
@@ -191,10 +173,9 @@ impl ResourceLoop {
             opening: vec![None; volumes],
             reasons: DiskReasons::new(volumes),
             recoveries: vec![faulty_disks::DiskRecovery::default(); volumes],
-            stopping: StopPhase::Running,
+            shutdown: Shutdown::default(),
             reported_facts: None,
-            blocks_resync: vec![false; volumes],
-            is_resync_blocked: vec![false; volumes],
+            resync_turns: ResyncTurns::new(volumes),
             resync_budget: spec.resync_order.join_budget(&spec.settings.name),
             is_polling: false,
             alarm: DeadlineTimers::default(),
@@ -235,7 +216,7 @@ impl ResourceLoop {
         loop {
             self.pump();
             self.advance_stop();
-            if matches!(self.stopping, StopPhase::Now) {
+            if self.shutdown.has_ended() {
                 return Ok(());
             }
             // If a message that arrives during the wait brings this deadline forward, the next pass finds that out.
@@ -257,7 +238,7 @@ impl ResourceLoop {
             self.service_faulty_disks();
             self.service_images();
             self.service_volume_snapshots();
-            self.update_resync_order();
+            self.resync_turns.publish(&self.spec, &self.resource);
             self.report_differences();
             self.report_sizes();
             self.report_copies();
@@ -374,18 +355,6 @@ impl ResourceLoop {
                     Event::Request(first) => self.handle_requests(first),
                     event => self.handle(event),
                 }
-            }
-        }
-    }
-
-    /// Notifies the other resources when a volume here starts or stops blocking their resyncs (`resync-after`).
-    fn update_resync_order(&mut self) {
-        for (index, recorded) in self.blocks_resync.iter_mut().enumerate() {
-            let blocks_resync = self.resource.holds_up_resyncs(index);
-            if *recorded != blocks_resync {
-                *recorded = blocks_resync;
-                let settings = &self.spec.settings;
-                self.spec.resync_order.set_blocking(&settings.name, settings.volumes[index].number, blocks_resync);
             }
         }
     }
@@ -599,249 +568,6 @@ impl ResourceLoop {
             timeout
         }
     }
-
-    /// Submits a poll of the mailbox. If the ring is full, the next pass tries again.
-    fn poll_mailbox(&mut self) {
-        if self.is_polling {
-            return;
-        }
-        let descriptor = self.mailbox.mailbox.waker().descriptor().clone();
-        let operation = Operation::PollAdd { descriptor, events: u32::from(libc::POLLIN.cast_unsigned()) };
-        self.is_polling = self.ring.push_tagged(operation, Tag::Mailbox.encode()).is_ok();
-    }
-
-    fn on_mailbox_ready(&mut self) {
-        self.is_polling = false;
-        let mut messages = Vec::new();
-        self.mailbox.mailbox.drain(&mut messages);
-        for message in messages {
-            self.on_control(message);
-        }
-        self.apply_resync_order();
-    }
-
-    /// Applies changes in the `resync-after` state. It runs after any message, because the notification may have been
-    /// dropped by a full mailbox.
-    fn apply_resync_order(&mut self) {
-        for (volume, is_resync_blocked) in self.spec.resync_order.blocked_volumes(&self.spec.settings.name) {
-            if self.is_resync_blocked.get(volume).is_some_and(|recorded| *recorded != is_resync_blocked) {
-                self.is_resync_blocked[volume] = is_resync_blocked;
-                self.events.push_back(Event::ResyncOrder { volume, held: is_resync_blocked });
-            }
-        }
-    }
-
-    fn set_peer_addresses(&mut self, peers: Vec<PeerAddresses>) -> Result<(), Refusal> {
-        let result = require_certificates(&self.spec, &peers).and_then(|()| Ok(self.links.set_addresses(&peers)?));
-        result.map_err(|error| Refusal::configuration(ConfigurationRefusal::InvalidRequest, error.to_string()))?;
-        self.spec.peers = peers;
-        Ok(())
-    }
-
-    fn on_control(&mut self, message: Control) {
-        match message {
-            Control::Command { id, command, callback } => self.on_command(id, command, callback),
-            Control::Digests { id, digests } => self.resource.stage_digests(id, digests),
-            Control::Automatic(automatic) => self.resource.set_automatic_options(automatic),
-            Control::DiskReason { volume, message: text } => self.reasons.set(volume, Some(text)),
-            Control::SharedPort(message) => self.on_shared_port(message),
-            Control::Ublk(message) => {
-                self.with_exports(|nbd, all, events, ring| nbd.on_ublk(message, all, events, ring))
-            }
-            Control::Manager(event) => self.events.push_back(event),
-            Control::Attach { id, volume, force, callback } => self.begin_attach(id, volume, force, callback),
-            Control::ForcedResize { id, volume, command, callback } => {
-                self.handle_store(volume, StoreEvent::ResizeForced(id));
-                self.on_command(id, command, callback);
-            }
-            Control::StoreFinding { volume, finding } => self.on_store_finding(volume, finding),
-            Control::StoreNotes(callback) => callback(self.store_notes()),
-            Control::Opened { id, volume, opened } => self.on_opened(id, volume, opened),
-            // `on_mailbox_ready` checks the resync order after every batch of messages.
-            Control::ResyncOrder => {}
-            Control::SizesRecorded { ticket, result } => {
-                self.events.push_back(Event::Disk { ticket, result: result.map(|()| Bytes::new()) });
-            }
-            Control::HandlerExited { id, exit } => self.events.push_back(Event::HandlerEnded { id, exit }),
-            Control::SnapshotResults(stored) => {
-                self.events.extend(stored.into_iter().map(|(ticket, result)| Event::Stored {
-                    ticket,
-                    result: result.map_err(|error| error.to_string()),
-                }));
-            }
-            Control::SplitBrain { ranges_max, callback } => {
-                self.handle_events();
-                callback(self.split_brain_report(ranges_max));
-            }
-            Control::Difference { id, volume, request, callback } => {
-                self.on_difference_request(id, volume, request, callback)
-            }
-            Control::Differences { ranges_max, callback } => callback(self.differences(ranges_max)),
-            Control::WatchSizes(notify) => self.size_watcher = Some(sizes::SizeReporter::new(notify)),
-            Control::WatchDifferences(notify) => {
-                self.difference_watcher = Some(differences::DifferenceReporter::new(notify))
-            }
-            Control::Observe(notify) => self.observer = Some(observer::Observer::new(notify)),
-            Control::ExportUndo { volume, show, callback } => {
-                self.handle_events();
-                self.set_undo_exported(volume, show, callback);
-            }
-            Control::Checkpoint { command, id, since, callback } => {
-                self.create_checkpoint(command, id, since, callback)
-            }
-            Control::Checkpoints(callback) => callback(self.checkpoints()),
-            Control::ReleaseImages(id) if self.images.as_ref().is_some_and(|it| it.id == id) => {
-                self.end_images("it was released")
-            }
-            Control::ReleaseImages(_) => {}
-            Control::Image { id, volume, done } => self.on_image_result(id, volume, done),
-            Control::Snapshot(message) => self.on_snapshot_message(message),
-            Control::SetAddresses { peers, callback } => callback(self.set_peer_addresses(peers)),
-            Control::Cancel(id) => {
-                self.callbacks.remove(&id);
-                self.reasons.cancel(id);
-                self.events.push_back(Event::CommandGivenUp(id));
-            }
-            Control::Status(callback) => {
-                // Handle queued events first, so that the status reflects all earlier messages.
-                self.handle_events();
-                callback(self.status());
-            }
-            Control::Vitals(callback) => {
-                self.handle_events();
-                let [writes, reads] = self.meters.each_mut().map(|meter| meter.read(self.now));
-                callback(self.status(), Vitals { reads, writes, ..self.resource.vitals(self.now) });
-            }
-            Control::StopGracefully(callback) => self.begin_stop(callback),
-            Control::Resume(request) => self.on_resume_request(request),
-            Control::Copies { id, request } => self.on_copy_request(id, request),
-            Control::StopNow => self.stopping = StopPhase::Now,
-        }
-    }
-
-    fn on_command(&mut self, id: CommandId, command: Command, callback: ReplyCallback) {
-        match (&self.stopping, &command) {
-            (StopPhase::Running, _) => {}
-            // The replica tracks only one `Down` command, which the loop itself has issued or will issue.
-            (_, Command::Down) => return self.begin_stop(callback),
-            (StopPhase::Sockets(_) | StopPhase::Now, _) => return callback(Err(stopping_refusal())),
-            // Allow other commands, so that an operator can unblock the shutdown.
-            (StopPhase::Clients(_) | StopPhase::Replica(_), _) => {}
-        }
-        if let Command::Detach { volume, .. } = &command
-            && (self.cancel_reattach(*volume) || self.cancel_opening(*volume))
-        {
-            return callback(Ok(()));
-        }
-        self.callbacks.insert(id, callback);
-        if let Command::Adjust { peers, volumes, handlers, suspend_without_data } = command.clone() {
-            let settings = Settings { peers, volumes, handlers, suspend_without_data, ..self.spec.settings.clone() };
-            self.adjusting.insert(id, settings);
-        }
-        if let Command::Detach { volume, .. } = &command {
-            self.reasons.begin(id, *volume, DiskCommand::Detach);
-        }
-        if matches!(command, Command::Down) {
-            self.reasons.begin_down(id);
-        }
-        self.events.push_back(Event::Command { id, command });
-    }
-
-    fn on_command_result(&mut self, id: CommandId, result: Result<(), Refusal>) {
-        let result = result.map_err(|refusal| self.reasons.with_cause(id, refusal, &self.spec.backing));
-        self.reasons.complete(id, &result);
-        self.record_owners();
-        if let Some(settings) = self.adjusting.remove(&id).filter(|_| result.is_ok()) {
-            self.spec.resync_order.register(&settings.name, &settings.volumes, &self.mailbox);
-            // The peers of a multi-copy resource are set separately.
-            let peers = std::mem::replace(&mut self.spec.settings, settings).peers;
-            if self.multi_copy.is_some() {
-                self.spec.settings.peers = peers;
-            }
-        }
-        if id == CommandId::OF_THE_LOOP {
-            self.on_down(result);
-        } else if let Some(callback) = self.callbacks.remove(&id) {
-            callback(result);
-        }
-    }
-
-    fn status(&self) -> ResourceStatus {
-        let mut status = self.resource.status(self.now);
-        for (index, (peer, ends)) in status.peers.iter_mut().zip(&self.spec.peers).enumerate() {
-            peer.path = Some(PathStatus {
-                this_host: ends.mine,
-                remote_host: ends.peer,
-                has_tls: self.links.are_encrypted(index),
-            });
-            self.links.add_listen_failure(peer);
-        }
-        self.hide_unused_peers(&mut status);
-        let names = export_names(&self.spec.settings);
-        let own = self.spec.peers.first().map(|peer| peer.mine.ip());
-        let volumes = self.spec.settings.volumes.iter().enumerate();
-        for (index, settings) in volumes {
-            let Some(volume) = status.volumes.iter_mut().find(|volume| volume.number == settings.number.0) else {
-                continue;
-            };
-            // Use the first export name, which for the first volume is the resource's name.
-            let Some((name, _)) = names.iter().find(|(_, volume)| *volume == index) else { continue };
-            if matches!(volume.disk, DiskState::Diskless | DiskState::Failed) {
-                volume.reason = match self.opening[index] {
-                    Some(_) => Some("the disk is still being opened".to_owned()),
-                    None => self.reasons.of(index).map(str::to_owned).or(volume.reason.take()),
-                };
-            }
-            volume.nbd = self.nbd.uris(name, own).collect();
-        }
-        status
-    }
-}
-
-/// Stopping the resource.
-impl ResourceLoop {
-    fn begin_stop(&mut self, callback: ReplyCallback) {
-        match &mut self.stopping {
-            StopPhase::Clients(callbacks) | StopPhase::Replica(callbacks) | StopPhase::Sockets(callbacks) => {
-                callbacks.push(callback)
-            }
-            StopPhase::Running => {
-                self.nbd.close_all("the resource is stopped");
-                self.stopping = StopPhase::Clients(vec![callback]);
-            }
-            // Drop the callback, as for any message that arrives after the thread has stopped.
-            StopPhase::Now => {}
-        }
-    }
-
-    /// Moves the shutdown to its next phase if the current one is complete.
-    fn advance_stop(&mut self) {
-        self.stopping = match std::mem::replace(&mut self.stopping, StopPhase::Running) {
-            StopPhase::Clients(callbacks) if self.nbd.is_idle() => {
-                self.events.push_back(Event::Command { id: CommandId::OF_THE_LOOP, command: Command::Down });
-                StopPhase::Replica(callbacks)
-            }
-            StopPhase::Sockets(callbacks)
-                if self.links.is_idle() && (self.disks.is_idle() || self.has_abandoned_requests()) =>
-            {
-                callbacks.into_iter().for_each(|callback| callback(Ok(())));
-                StopPhase::Now
-            }
-            other => other,
-        };
-    }
-
-    fn on_down(&mut self, result: Result<(), Refusal>) {
-        self.stopping = match (std::mem::replace(&mut self.stopping, StopPhase::Running), result) {
-            (StopPhase::Replica(callbacks), Ok(())) => StopPhase::Sockets(callbacks),
-            (StopPhase::Replica(callbacks), Err(refusal)) => {
-                self.nbd.reopen();
-                callbacks.into_iter().for_each(|callback| callback(Err(refusal.clone())));
-                StopPhase::Running
-            }
-            (other, _) => other,
-        };
-    }
 }
 
 impl Drop for ResourceLoop {
@@ -862,12 +588,6 @@ fn meter_index(id: RequestId) -> usize {
 fn require_certificates(spec: &ResourceSpec, peers: &[PeerAddresses]) -> Result<(), EngineError> {
     let lacks = spec.link_tls.is_none() && peers.iter().any(|peer| peer.tls_name.is_some());
     if lacks { Err(EngineError::NoCertificates) } else { Ok(()) }
-}
-
-/// Returns the refusal for a request that arrives while the resource is stopping.
-fn stopping_refusal() -> Refusal {
-    let code = ConfigurationRefusal::Interrupted;
-    Refusal { code: Code::Configuration(code), sentence: "the resource is going down".to_owned(), next: None }
 }
 
 fn log(resource: &str, level: LogLevel, message: &str) {

@@ -1,6 +1,7 @@
 //! Attaches a disk: a helper thread opens and locks its stores, and then the replica gets the command.
 
-use super::{ResourceLoop, StopPhase, checkpoints, stopping_refusal};
+use super::shutdown::stopping_refusal;
+use super::{ResourceLoop, checkpoints};
 use crate::control::refusal::ConfigurationRefusal;
 use crate::engine::disk::backing::OpenStores;
 use crate::engine::disk::diskless_reasons::DiskCommand;
@@ -25,7 +26,7 @@ impl ResourceLoop {
                 format!("volume {volume} has no disk configured"),
             )));
         };
-        if !matches!(self.stopping, StopPhase::Running) {
+        if !self.shutdown.is_running() {
             return callback(Err(stopping_refusal()));
         }
         if let Some(how) = self.attach_conflict(volume) {
@@ -97,7 +98,7 @@ impl ResourceLoop {
 
     pub(super) fn on_opened(&mut self, id: CommandId, volume: usize, opened: Result<Box<OpenStores>, Refusal>) {
         self.opening[volume] = None;
-        let is_wanted = self.callbacks.contains_key(&id) && matches!(self.stopping, StopPhase::Running);
+        let is_wanted = self.callbacks.contains_key(&id) && self.shutdown.is_running();
         match opened {
             Err(refusal) => self.on_command_result(id, Err(refusal)),
             // The attach was cancelled in the meantime, so close the stores again.

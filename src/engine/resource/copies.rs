@@ -6,7 +6,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::{ResourceLoop, StopPhase, stopping_refusal};
+use super::ResourceLoop;
+use super::shutdown::stopping_refusal;
 use crate::control::copies::CopyStatus;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::ResourceStatus;
@@ -81,7 +82,7 @@ impl ResourceLoop {
                 });
                 callback(self.set_peers(&peers));
             }
-            CopyRequest::Repair { callback, .. } if !matches!(self.stopping, StopPhase::Running) => {
+            CopyRequest::Repair { callback, .. } if !self.shutdown.is_running() => {
                 callback(Err(stopping_refusal()));
             }
             CopyRequest::Repair { volume, callback } => {

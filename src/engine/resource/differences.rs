@@ -1,6 +1,7 @@
 //! Passes requests about verify's differences to the machine, and reports when their size changes.
 
-use super::{ResourceLoop, StopPhase, stopping_refusal};
+use super::ResourceLoop;
+use super::shutdown::stopping_refusal;
 use crate::control::copies::CopyStatus;
 use crate::engine::handle::{DifferenceWatcher, ReplyCallback};
 use crate::model::ids::CommandId;
@@ -26,7 +27,7 @@ impl ResourceLoop {
         request: DifferenceRequest,
         callback: ReplyCallback,
     ) {
-        if !matches!(self.stopping, StopPhase::Running) {
+        if !self.shutdown.is_running() {
             return callback(Err(stopping_refusal()));
         }
         // The request must not overtake earlier commands.

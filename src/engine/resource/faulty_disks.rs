@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{ResourceLoop, StopPhase};
+use super::ResourceLoop;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::engine::disk::abandoned::{self, AbandonedRequests};
 use crate::engine::disk::reattach::ReattachSchedule;
@@ -66,7 +66,7 @@ impl ResourceLoop {
     /// The time of the next attempt. There is none before the disk has completed its old requests and is closed.
     fn reattach_due_at(&self, volume: usize) -> Option<Instant> {
         let schedule = Some(&self.recoveries[volume].schedule).filter(|it| it.is_pending())?;
-        let is_running = matches!(self.stopping, StopPhase::Running) && !self.reasons.is_going_down();
+        let is_running = self.shutdown.is_running() && !self.reasons.is_going_down();
         let is_free = !self.disks.has(volume) && self.opening[volume].is_none();
         schedule.due_at(self.resource.is_own_copy_needed()).filter(|_| is_running && is_free && !self.is_paused)
     }

@@ -2,7 +2,7 @@
 //!
 //! Polling the status would miss a short resync, so the loop compares a few fields after each pass.
 
-use super::{ResourceLoop, StopPhase};
+use super::ResourceLoop;
 use crate::control::copies::VerifyStatus;
 use crate::control::status::ResourceStatus;
 use crate::replica::VolumeCondition;
@@ -55,7 +55,7 @@ impl ResourceLoop {
 
     /// Called after each pass of the loop. The steps of `down` are not reported.
     pub(super) fn notify_observer(&mut self) {
-        let is_running = matches!(self.stopping, StopPhase::Running) && !self.reasons.is_going_down();
+        let is_running = self.shutdown.is_running() && !self.reasons.is_going_down();
         let Some(observer) = self.observer.as_ref().filter(|_| is_running) else { return };
         if !observer.is_stale && self.resource.conditions().eq(observer.last_conditions.iter().copied()) {
             return;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-use super::{ResourceLoop, StopPhase};
+use super::ResourceLoop;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::engine::disk::copy_before_write::{Image, ImageResult, hold_limit};
 use crate::engine::disk::snapshot_copy::{self, CopyTarget};
@@ -190,7 +190,7 @@ impl ResourceLoop {
         let pause = self.volume_snapshots.pause.as_ref()?;
         if self.resource.role() != Role::Primary || self.resource.tenure() != pause.tenure {
             Some("the resource is no longer Primary here")
-        } else if !matches!(self.stopping, StopPhase::Running) {
+        } else if !self.shutdown.is_running() {
             Some("the resource is going down")
         } else {
             (pause.until <= self.now).then_some("the writes in flight did not complete in time")

@@ -1,0 +1,208 @@
+//! Handles the messages in a resource's mailbox: commands, queries, and the results of helper threads.
+
+use bytes::Bytes;
+
+use super::shutdown::stopping_refusal;
+use super::{ResourceLoop, differences, observer, require_certificates, sizes};
+use crate::control::refusal::ConfigurationRefusal;
+use crate::control::status::{PathStatus, ResourceStatus};
+use crate::control::vitals::Vitals;
+use crate::engine::disk::diskless_reasons::DiskCommand;
+use crate::engine::handle::{Control, ReplyCallback};
+use crate::engine::nbd::exports::export_names;
+use crate::engine::specification::PeerAddresses;
+use crate::engine::tag::Tag;
+use crate::io::ring::Operation;
+use crate::model::ids::CommandId;
+use crate::model::state::DiskState;
+use crate::replica::event::{Command, Event};
+use crate::replica::refusal::Refusal;
+use crate::replica::settings::Settings;
+use crate::replica::store::StoreEvent;
+
+impl ResourceLoop {
+    /// Submits a poll of the mailbox. If the ring is full, the next pass tries again.
+    pub(super) fn poll_mailbox(&mut self) {
+        if self.is_polling {
+            return;
+        }
+        let descriptor = self.mailbox.mailbox.waker().descriptor().clone();
+        let operation = Operation::PollAdd { descriptor, events: u32::from(libc::POLLIN.cast_unsigned()) };
+        self.is_polling = self.ring.push_tagged(operation, Tag::Mailbox.encode()).is_ok();
+    }
+
+    pub(super) fn on_mailbox_ready(&mut self) {
+        self.is_polling = false;
+        let mut messages = Vec::new();
+        self.mailbox.mailbox.drain(&mut messages);
+        for message in messages {
+            self.on_control(message);
+        }
+        self.resync_turns.apply(&self.spec, &mut self.events);
+    }
+
+    pub(super) fn set_peer_addresses(&mut self, peers: Vec<PeerAddresses>) -> Result<(), Refusal> {
+        let result = require_certificates(&self.spec, &peers).and_then(|()| Ok(self.links.set_addresses(&peers)?));
+        result.map_err(|error| Refusal::configuration(ConfigurationRefusal::InvalidRequest, error.to_string()))?;
+        self.spec.peers = peers;
+        Ok(())
+    }
+
+    fn on_control(&mut self, message: Control) {
+        match message {
+            Control::Command { id, command, callback } => self.on_command(id, command, callback),
+            Control::Digests { id, digests } => self.resource.stage_digests(id, digests),
+            Control::Automatic(automatic) => self.resource.set_automatic_options(automatic),
+            Control::DiskReason { volume, message: text } => self.reasons.set(volume, Some(text)),
+            Control::SharedPort(message) => self.on_shared_port(message),
+            Control::Ublk(message) => {
+                self.with_exports(|nbd, all, events, ring| nbd.on_ublk(message, all, events, ring))
+            }
+            Control::Manager(event) => self.events.push_back(event),
+            Control::Attach { id, volume, force, callback } => self.begin_attach(id, volume, force, callback),
+            Control::ForcedResize { id, volume, command, callback } => {
+                self.handle_store(volume, StoreEvent::ResizeForced(id));
+                self.on_command(id, command, callback);
+            }
+            Control::StoreFinding { volume, finding } => self.on_store_finding(volume, finding),
+            Control::StoreNotes(callback) => callback(self.store_notes()),
+            Control::Opened { id, volume, opened } => self.on_opened(id, volume, opened),
+            // `on_mailbox_ready` checks the resync order after every batch of messages.
+            Control::ResyncOrder => {}
+            Control::SizesRecorded { ticket, result } => {
+                self.events.push_back(Event::Disk { ticket, result: result.map(|()| Bytes::new()) });
+            }
+            Control::HandlerExited { id, exit } => self.events.push_back(Event::HandlerEnded { id, exit }),
+            Control::SnapshotResults(stored) => {
+                self.events.extend(stored.into_iter().map(|(ticket, result)| Event::Stored {
+                    ticket,
+                    result: result.map_err(|error| error.to_string()),
+                }));
+            }
+            Control::SplitBrain { ranges_max, callback } => {
+                self.handle_events();
+                callback(self.split_brain_report(ranges_max));
+            }
+            Control::Difference { id, volume, request, callback } => {
+                self.on_difference_request(id, volume, request, callback)
+            }
+            Control::Differences { ranges_max, callback } => callback(self.differences(ranges_max)),
+            Control::WatchSizes(notify) => self.size_watcher = Some(sizes::SizeReporter::new(notify)),
+            Control::WatchDifferences(notify) => {
+                self.difference_watcher = Some(differences::DifferenceReporter::new(notify))
+            }
+            Control::Observe(notify) => self.observer = Some(observer::Observer::new(notify)),
+            Control::ExportUndo { volume, show, callback } => {
+                self.handle_events();
+                self.set_undo_exported(volume, show, callback);
+            }
+            Control::Checkpoint { command, id, since, callback } => {
+                self.create_checkpoint(command, id, since, callback)
+            }
+            Control::Checkpoints(callback) => callback(self.checkpoints()),
+            Control::ReleaseImages(id) if self.images.as_ref().is_some_and(|it| it.id == id) => {
+                self.end_images("it was released")
+            }
+            Control::ReleaseImages(_) => {}
+            Control::Image { id, volume, done } => self.on_image_result(id, volume, done),
+            Control::Snapshot(message) => self.on_snapshot_message(message),
+            Control::SetAddresses { peers, callback } => callback(self.set_peer_addresses(peers)),
+            Control::Cancel(id) => {
+                self.callbacks.remove(&id);
+                self.reasons.cancel(id);
+                self.events.push_back(Event::CommandGivenUp(id));
+            }
+            Control::Status(callback) => {
+                // Handle queued events first, so that the status reflects all earlier messages.
+                self.handle_events();
+                callback(self.status());
+            }
+            Control::Vitals(callback) => {
+                self.handle_events();
+                let [writes, reads] = self.meters.each_mut().map(|meter| meter.read(self.now));
+                callback(self.status(), Vitals { reads, writes, ..self.resource.vitals(self.now) });
+            }
+            Control::StopGracefully(callback) => self.begin_stop(callback),
+            Control::Resume(request) => self.on_resume_request(request),
+            Control::Copies { id, request } => self.on_copy_request(id, request),
+            Control::StopNow => self.shutdown.end_now(),
+        }
+    }
+
+    pub(super) fn on_command(&mut self, id: CommandId, command: Command, callback: ReplyCallback) {
+        // The replica tracks only one `Down` command, which the loop itself has issued or will issue.
+        if !self.shutdown.is_running() && matches!(command, Command::Down) {
+            return self.begin_stop(callback);
+        }
+        if !self.shutdown.accepts_commands() {
+            return callback(Err(stopping_refusal()));
+        }
+        if let Command::Detach { volume, .. } = &command
+            && (self.cancel_reattach(*volume) || self.cancel_opening(*volume))
+        {
+            return callback(Ok(()));
+        }
+        self.callbacks.insert(id, callback);
+        if let Command::Adjust { peers, volumes, handlers, suspend_without_data } = command.clone() {
+            let settings = Settings { peers, volumes, handlers, suspend_without_data, ..self.spec.settings.clone() };
+            self.adjusting.insert(id, settings);
+        }
+        if let Command::Detach { volume, .. } = &command {
+            self.reasons.begin(id, *volume, DiskCommand::Detach);
+        }
+        if matches!(command, Command::Down) {
+            self.reasons.begin_down(id);
+        }
+        self.events.push_back(Event::Command { id, command });
+    }
+
+    pub(super) fn on_command_result(&mut self, id: CommandId, result: Result<(), Refusal>) {
+        let result = result.map_err(|refusal| self.reasons.with_cause(id, refusal, &self.spec.backing));
+        self.reasons.complete(id, &result);
+        self.record_owners();
+        if let Some(settings) = self.adjusting.remove(&id).filter(|_| result.is_ok()) {
+            self.spec.resync_order.register(&settings.name, &settings.volumes, &self.mailbox);
+            // The peers of a multi-copy resource are set separately.
+            let peers = std::mem::replace(&mut self.spec.settings, settings).peers;
+            if self.multi_copy.is_some() {
+                self.spec.settings.peers = peers;
+            }
+        }
+        if id == CommandId::OF_THE_LOOP {
+            self.on_down(result);
+        } else if let Some(callback) = self.callbacks.remove(&id) {
+            callback(result);
+        }
+    }
+
+    pub(super) fn status(&self) -> ResourceStatus {
+        let mut status = self.resource.status(self.now);
+        for (index, (peer, ends)) in status.peers.iter_mut().zip(&self.spec.peers).enumerate() {
+            peer.path = Some(PathStatus {
+                this_host: ends.mine,
+                remote_host: ends.peer,
+                has_tls: self.links.are_encrypted(index),
+            });
+            self.links.add_listen_failure(peer);
+        }
+        self.hide_unused_peers(&mut status);
+        let names = export_names(&self.spec.settings);
+        let own = self.spec.peers.first().map(|peer| peer.mine.ip());
+        let volumes = self.spec.settings.volumes.iter().enumerate();
+        for (index, settings) in volumes {
+            let Some(volume) = status.volumes.iter_mut().find(|volume| volume.number == settings.number.0) else {
+                continue;
+            };
+            // Use the first export name, which for the first volume is the resource's name.
+            let Some((name, _)) = names.iter().find(|(_, volume)| *volume == index) else { continue };
+            if matches!(volume.disk, DiskState::Diskless | DiskState::Failed) {
+                volume.reason = match self.opening[index] {
+                    Some(_) => Some("the disk is still being opened".to_owned()),
+                    None => self.reasons.of(index).map(str::to_owned).or(volume.reason.take()),
+                };
+            }
+            volume.nbd = self.nbd.uris(name, own).collect();
+        }
+        status
+    }
+}
