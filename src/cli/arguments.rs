@@ -269,11 +269,17 @@ pub struct CreateMd {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StripeBlocks(pub u32);
 
-fn stripe_blocks(text: &str) -> Result<StripeBlocks, String> {
+#[derive(Debug, thiserror::Error)]
+#[error("invalid stripe size {text:?}: expected a multiple of 4 from 4 to 16777216 KiB")]
+struct InvalidStripeSize {
+    text: String,
+}
+
+fn stripe_blocks(text: &str) -> Result<StripeBlocks, InvalidStripeSize> {
     let kibibytes = text.parse().ok().filter(|kibibytes: &u32| (4..=16_777_216).contains(kibibytes));
     let kibibytes = kibibytes.filter(|kibibytes| kibibytes.is_multiple_of(4));
     let blocks = kibibytes.map(|kibibytes| StripeBlocks(kibibytes / 4));
-    blocks.ok_or_else(|| format!("invalid stripe size {text:?}: expected a multiple of 4 from 4 to 16777216 KiB"))
+    blocks.ok_or_else(|| InvalidStripeSize { text: text.to_owned() })
 }
 
 /// Options of `connect`.

@@ -4,10 +4,21 @@
 
 use super::arguments::{Common, Target};
 use super::configuration;
-use crate::config::Config;
+use crate::config::{Config, ResolveError};
 
 /// Exit code: there is no such volume.
 const EXIT_USAGE: u8 = 1;
+
+/// Why a target names nothing on this node.
+#[derive(Debug, thiserror::Error)]
+enum TargetError {
+    #[error("no volume of node {node} has the minor number {minor}")]
+    NoMinor { node: String, minor: u32 },
+    #[error("{name} has no peer {peer:?} on this node; it has {}", .peers.join(", "))]
+    NoPeer { name: String, peer: String, peers: Vec<String> },
+    #[error(transparent)]
+    Resolve(#[from] ResolveError),
+}
 
 /// Converts a target to `RESOURCE[/VOLUME]`. For an unknown minor number or peer, prints an error and returns the exit
 /// code.
@@ -39,7 +50,7 @@ pub(super) fn resolve_target(
     }
     let resolve = |config: &Config| match minor {
         Some(minor) => find_by_minor(config, &node, minor, &target)
-            .ok_or_else(|| format!("no volume of node {node} has the minor number {minor}")),
+            .ok_or_else(|| TargetError::NoMinor { node: node.to_string(), minor }),
         None => resolve_peer_target(config, &node, target.clone()),
     };
     // The daemon is asked only if the files do not have the target.
@@ -51,19 +62,23 @@ pub(super) fn resolve_target(
 }
 
 /// Resolves `RESOURCE:PEER` to the resource. A resource with exactly that name takes precedence.
-fn resolve_peer_target(config: &Config, node: &str, target: Target) -> Result<Target, String> {
+fn resolve_peer_target(config: &Config, node: &str, target: Target) -> Result<Target, TargetError> {
     let Some((name, peer)) = target.resource.as_deref().and_then(|name| name.rsplit_once(':')) else {
         return Ok(target);
     };
     if target.resource.as_deref().is_some_and(|name| config.lookup(name).is_some()) {
         return Ok(target);
     }
-    let resource = config.resolve(name, node).map_err(|error| error.to_string())?;
+    let resource = config.resolve(name, node)?;
     let names: Vec<&str> = resource.peers.iter().flat_map(|peer| peer.name.split(' ')).collect();
     if names.contains(&peer) {
         return Ok(Target { resource: Some(resource.name), volume: target.volume });
     }
-    Err(format!("{name} has no peer {peer:?} on this node; it has {}", names.join(", ")))
+    Err(TargetError::NoPeer {
+        name: name.into(),
+        peer: peer.into(),
+        peers: names.into_iter().map(Into::into).collect(),
+    })
 }
 
 fn minor(name: &str) -> Option<u32> {

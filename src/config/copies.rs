@@ -3,11 +3,13 @@
 //! A *site* is a group of hosts that protocol C connects. Between sites the protocol is A. A configuration that the
 //! multi-copy rules cannot run is refused here, with the way forward.
 
+mod error;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(crate) use self::error::CopySetError;
 use super::resolve;
 use super::syntax::{Document, HostKind};
 use super::value::{Address, Fencing, Quorum, ReplicationProtocol, Resource};
@@ -23,46 +25,38 @@ impl Resource {
     }
 
     /// Refuses the settings of this host that the multi-copy rules do not support.
-    pub(crate) fn check_multi_copy(&self) -> Result<(), String> {
+    pub(crate) fn check_multi_copy(&self) -> Result<(), CopySetError> {
         let (name, host) = (&self.name, &self.me.name);
         if self.peers.len() > MULTI_COPY_PEERS_MAX {
             let count = self.peers.len() + 1;
-            return Err(format!("resource {name} has {count} hosts, and the limit is {HOSTS_MAX}; remove some"));
+            return Err(CopySetError::TooManyHosts { name: name.into(), count });
         }
         let disks = self.volumes.iter().filter(|volume| volume.disk.is_some()).count();
         if disks != 0 && disks != self.volumes.len() {
-            return Err(format!(
-                "resource {name}: {host} has a disk for only some volumes; give it a disk for all of them, or for none"
-            ));
+            return Err(CopySetError::PartlyDiskless { name: name.into(), host: host.into() });
         }
         for (index, peer) in self.peers.iter().enumerate() {
             let other = &peer.name;
             if peer.net.protocol == ReplicationProtocol::B {
-                return Err(format!(
-                    "resource {name}: protocol B between {host} and {other} needs two hosts and no quorum; use \
-                     protocol C, or A for an asynchronous copy"
-                ));
+                return Err(CopySetError::ProtocolB { name: name.into(), host: host.into(), other: other.into() });
             }
             if peer.net.allow_two_primaries {
-                return Err(format!(
-                    "resource {name}: two Primaries need two hosts and no quorum; set allow-two-primaries no"
-                ));
+                return Err(CopySetError::TwoPrimaries { name: name.into() });
             }
             if peer.net.fencing != Fencing::DontCare {
-                return Err(format!(
-                    "resource {name}: a fencing policy needs two hosts and no quorum; set fencing dont-care, because \
-                     the cluster's grants protect this resource"
-                ));
+                return Err(CopySetError::Fencing { name: name.into() });
             }
             let mut earlier = self.peers[..index].iter();
             if let Some(twin) =
                 earlier.find(|it| it.my_address == peer.my_address && is_same_ip(&it.address, &peer.address))
             {
                 let twin = &twin.name;
-                return Err(format!(
-                    "resource {name}: {host} cannot tell the connections of {twin} and {other} apart, because they have \
-                     the same IP address; write a connection section for each, with different ports on {host}"
-                ));
+                return Err(CopySetError::SameAddress {
+                    name: name.into(),
+                    host: host.into(),
+                    twin: twin.into(),
+                    other: other.into(),
+                });
             }
         }
         Ok(())
@@ -85,7 +79,7 @@ fn is_same_ip(one: &Address, other: &Address) -> bool {
 }
 
 /// Returns the copy set of resource `name`. The site that serves is the first one.
-pub(super) fn copy_set(document: &Document, name: &str) -> Result<CopySet, String> {
+pub(super) fn copy_set(document: &Document, name: &str) -> Result<CopySet, CopySetError> {
     let hosts = resolve_hosts(document, name)?;
     check_mesh(name, &hosts)?;
     let mut set = CopySet::default();
@@ -102,30 +96,24 @@ pub(super) fn copy_set(document: &Document, name: &str) -> Result<CopySet, Strin
         set.minimums.insert(site, u8::try_from(wanted.min(copies)).unwrap_or(u8::MAX));
     }
     if let Some(wanted) = shortfalls.into_iter().min().flatten() {
-        return Err(format!(
-            "resource {name} needs {wanted} synchronous copies for a write, and has fewer; lower quorum or \
-             quorum-minimum-redundancy"
-        ));
+        return Err(CopySetError::TooFewCopies { name: name.into(), wanted });
     }
-    set.check().map_err(|why| format!("resource {name}: {why}"))?;
+    set.check().map_err(|why| CopySetError::Invalid { name: name.to_owned(), why })?;
     Ok(set)
 }
 
 /// Resolves the resource for each of its hosts, in the order of their node ids.
-fn resolve_hosts(document: &Document, name: &str) -> Result<Vec<Resource>, String> {
+fn resolve_hosts(document: &Document, name: &str) -> Result<Vec<Resource>, CopySetError> {
     let written = document.resources.iter().find(|resource| resource.name == name);
     let mut hosts = Vec::new();
     for host in written.iter().flat_map(|resource| &resource.hosts) {
         let node = match &host.kind {
             HostKind::On(names) if names.len() == 1 => &names[0],
             _ => {
-                return Err(format!(
-                    "resource {name}: each host must be one cluster member; write it as `on NODE`, not as floating, \
-                     stacked or a list of names"
-                ));
+                return Err(CopySetError::NotOneMember { name: name.into() });
             }
         };
-        let resource = resolve::resource(document, name, node, &[]).map_err(|error| error.to_string())?;
+        let resource = resolve::resource(document, name, node, &[])?;
         resource.check_multi_copy()?;
         hosts.push(resource);
     }
@@ -134,21 +122,24 @@ fn resolve_hosts(document: &Document, name: &str) -> Result<Vec<Resource>, Strin
 }
 
 /// Checks that all hosts have the same volumes, and that every copy has a connection to every other host.
-fn check_mesh(name: &str, hosts: &[Resource]) -> Result<(), String> {
+fn check_mesh(name: &str, hosts: &[Resource]) -> Result<(), CopySetError> {
     let numbers = |host: &Resource| host.volumes.iter().map(|volume| volume.number).collect::<BTreeSet<_>>();
     for (index, host) in hosts.iter().enumerate() {
         for other in &hosts[index + 1..] {
             let (first, second) = (&host.me.name, &other.me.name);
             if numbers(host) != numbers(other) {
-                return Err(format!(
-                    "resource {name}: {first} and {second} have different volumes; give all hosts the same"
-                ));
+                return Err(CopySetError::DifferentVolumes {
+                    name: name.into(),
+                    first: first.into(),
+                    second: second.into(),
+                });
             }
             if host.protocol_to(other).is_none() && !(host.is_diskless() && other.is_diskless()) {
-                return Err(format!(
-                    "resource {name} has no connection between {first} and {second}, and every copy needs one to every \
-                     other host; add a connection section, or list both in a connection-mesh"
-                ));
+                return Err(CopySetError::NoConnection {
+                    name: name.into(),
+                    first: first.into(),
+                    second: second.into(),
+                });
             }
         }
     }
@@ -156,7 +147,7 @@ fn check_mesh(name: &str, hosts: &[Resource]) -> Result<(), String> {
 }
 
 /// Groups the hosts into sites, in the order of each site's first copy.
-fn sites<'a>(name: &str, hosts: &'a [Resource]) -> Result<Vec<Vec<&'a Resource>>, String> {
+fn sites<'a>(name: &str, hosts: &'a [Resource]) -> Result<Vec<Vec<&'a Resource>>, CopySetError> {
     let is_synchronous = |host: &Resource, other: &Resource| host.protocol_to(other) == Some(ReplicationProtocol::C);
     let (diskless, copies): (Vec<&Resource>, Vec<&Resource>) = hosts.iter().partition(|host| host.is_diskless());
     let mut sites: Vec<Vec<&Resource>> = Vec::new();
@@ -165,20 +156,18 @@ fn sites<'a>(name: &str, hosts: &'a [Resource]) -> Result<Vec<Vec<&'a Resource>>
         let found = sites.iter().position(|site| is_synchronous(host, site[0]));
         if found.is_none() && host.is_diskless() {
             let node = &host.me.name;
-            return Err(format!(
-                "resource {name}: the diskless host {node} belongs to no site; connect it to all copies of one site \
-                 with protocol C"
-            ));
+            return Err(CopySetError::NoSite { name: name.into(), node: node.into() });
         }
         let site = found.unwrap_or(sites.len());
         for other in &copies {
             let Some(other_site) = site_of.get(&other.me.node_id) else { continue };
             if is_synchronous(host, other) != (*other_site == site) {
                 let (first, second) = (&other.me.name, &host.me.name);
-                return Err(format!(
-                    "resource {name}: the protocol between {first} and {second} does not fit the other connections; use \
-                     protocol C between all hosts of a site, and A between sites"
-                ));
+                return Err(CopySetError::MixedProtocols {
+                    name: name.into(),
+                    first: first.into(),
+                    second: second.into(),
+                });
             }
         }
         site_of.insert(host.me.node_id, site);

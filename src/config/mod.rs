@@ -38,7 +38,7 @@ mod value;
 
 use core::net::IpAddr;
 
-pub(crate) use copies::MULTI_COPY_PEERS_MAX;
+pub(crate) use copies::{CopySetError, MULTI_COPY_PEERS_MAX};
 pub use error::{ConfigError, ConfigErrorKind, Place, ResolveError};
 pub use files::{Files, MemoryFiles, Unreadable, default_file};
 pub use lint::foreign::lint_foreign;
@@ -118,7 +118,7 @@ impl Config {
     }
 
     /// Returns the copy set of a multi-copy resource, or a message that says why it cannot run.
-    pub(crate) fn copy_set(&self, name: &str) -> Result<crate::model::copies::CopySet, String> {
+    pub(crate) fn copy_set(&self, name: &str) -> Result<crate::model::copies::CopySet, CopySetError> {
         copies::copy_set(&self.document, name)
     }
 

@@ -6,6 +6,7 @@
 mod cluster_layers;
 mod daemon_layers;
 mod docs;
+mod errors;
 mod files;
 mod layers;
 mod purity;

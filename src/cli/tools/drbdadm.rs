@@ -259,7 +259,7 @@ impl SortedArguments {
         } else if self.is_verbose && command == "status" {
             self.options.push("--verbose".into());
         }
-        refuse_unsupported(command, &self.options).map_err(usage_error)?;
+        refuse_unsupported(command, &self.options).map_err(|error| usage_error(error.to_string()))?;
         take_net_timeout(command, &mut self.common, &mut self.options);
         let has_own_limit = self.common.iter().any(|argument| argument == "--timeout");
         if command.starts_with("wait-") && !has_own_limit {
@@ -330,7 +330,8 @@ fn dry_run_error(verb: &str) -> ToolError {
 impl SortedArguments {
     /// Builds a wait command, whose timeouts come from its options or else the configuration.
     fn wait(self, command: &'static str) -> Result<ToolCommand, ToolError> {
-        let wait_options = WaitOptions::parse(command, &self.options).map_err(usage_error)?;
+        let wait_options =
+            WaitOptions::parse(command, &self.options).map_err(|error| usage_error(error.to_string()))?;
         Ok(ToolCommand::Wait { tool: Tool::Drbdadm, command, wait_options, common: self.common, targets: self.targets })
     }
 }

@@ -123,11 +123,14 @@ pub(super) fn parse(arguments: &[String]) -> Result<ToolCommand, ToolError> {
     if command == "sh-status" {
         options.push("--shell".to_owned());
     }
-    refuse_unsupported(verb, &options).map_err(usage_error)?;
+    refuse_unsupported(verb, &options).map_err(|error| usage_error(error.to_string()))?;
     take_net_timeout(verb, &mut common, &mut options);
     let has_own_limit = common.iter().any(|argument| argument == "--timeout");
     let waits = verb.starts_with("wait-") && !has_own_limit;
-    let wait_options = waits.then(|| WaitOptions::parse(command, &options)).transpose().map_err(usage_error)?;
+    let wait_options = waits
+        .then(|| WaitOptions::parse(command, &options))
+        .transpose()
+        .map_err(|error| usage_error(error.to_string()))?;
     let named = |target: String| {
         let common = common.clone();
         if let Some(wait_options) = wait_options {

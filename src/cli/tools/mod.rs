@@ -174,12 +174,23 @@ const UNSUPPORTED_OPTIONS: [(&str, &str, &str); 4] = [
     ("adjust", "--skip-disk", "use `connect` for the connection only"),
 ];
 
+/// What is wrong with an option of one of DRBD's tools.
+#[derive(Debug, thiserror::Error)]
+enum OptionError {
+    #[error("{command} {option} is not supported: {why}")]
+    Unsupported { command: &'static str, option: &'static str, why: &'static str },
+    #[error("{command} has no option {argument}; it has --wfc-timeout")]
+    NotForWaiting { command: String, argument: String },
+    #[error("invalid number of seconds {value:?} (0 waits forever)")]
+    InvalidSeconds { value: String },
+}
+
 /// Refuses an option listed in `UNSUPPORTED_OPTIONS`, with the alternative.
-fn refuse_unsupported(command: &str, options: &[String]) -> Result<(), String> {
+fn refuse_unsupported(command: &str, options: &[String]) -> Result<(), OptionError> {
     let found = UNSUPPORTED_OPTIONS
         .iter()
         .find(|(of, option, _)| *of == command && options.iter().any(|wait_options| wait_options == option));
-    found.map_or(Ok(()), |(_, option, why)| Err(format!("{command} {option} is not supported: {why}")))
+    found.map_or(Ok(()), |&(command, option, why)| Err(OptionError::Unsupported { command, option, why }))
 }
 
 /// For `net-options`, turns `--timeout` into `--net-timeout`: there it is the connection's timeout, not the command's.

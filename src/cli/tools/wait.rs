@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Tool, ToolError, arguments, option, run_shimai, shell};
+use super::{OptionError, Tool, ToolError, arguments, option, run_shimai, shell};
 use crate::cli::arguments::{Common, Target};
 use crate::cli::client::{ClientError, send_request};
 use crate::config::Startup;
@@ -23,7 +23,7 @@ pub(super) struct WaitOptions {
 
 impl WaitOptions {
     /// Parses the options of a wait command.
-    pub(super) fn parse(command: &str, options: &[String]) -> Result<Self, String> {
+    pub(super) fn parse(command: &str, options: &[String]) -> Result<Self, OptionError> {
         let mut overrides = Self::default();
         for argument in options {
             match option(argument) {
@@ -32,15 +32,15 @@ impl WaitOptions {
                 Some(("outdated-wfc-timeout", Some(value))) => overrides.peer_outdated = Some(seconds(value)?),
                 Some(("wait-after-sb", None | Some("yes"))) => overrides.after_sb = Some(true),
                 Some(("wait-after-sb", Some("no"))) => overrides.after_sb = Some(false),
-                _ => return Err(format!("{command} has no option {argument}; it has --wfc-timeout")),
+                _ => return Err(OptionError::NotForWaiting { command: command.into(), argument: argument.clone() }),
             }
         }
         Ok(overrides)
     }
 }
 
-fn seconds(value: &str) -> Result<u64, String> {
-    value.parse().map_err(|_| format!("invalid number of seconds {value:?} (0 waits forever)"))
+fn seconds(value: &str) -> Result<u64, OptionError> {
+    value.parse().map_err(|_| OptionError::InvalidSeconds { value: value.into() })
 }
 
 /// The timeouts for waiting for a peer: `wfc-timeout`, `degr-wfc-timeout` (`degraded`) and `outdated-wfc-timeout`. `None`

@@ -19,7 +19,7 @@ fn config(hosts: &str, sections: &str) -> Config {
     Config::load("t.res", &MemoryFiles::single("t.res", text)).unwrap_or_else(|errors| panic!("{errors:?}"))
 }
 
-fn copy_set(hosts: &str, sections: &str) -> Result<CopySet, String> {
+fn copy_set(hosts: &str, sections: &str) -> Result<CopySet, super::CopySetError> {
     config(hosts, sections).copy_set("r")
 }
 
@@ -82,7 +82,7 @@ fn unsupported_configuration_is_refused_with_the_way_forward() {
         ("abcdef", "connection-mesh { hosts a b c d e f; }".to_owned(), "resource r: "),
         ("abcdEFGHI", "connection-mesh { hosts a b c d e f g h i; }".to_owned(), "has 9 hosts, and the limit is 8"),
     ] {
-        let error = copy_set(hosts, &sections).expect_err(&sections);
+        let error = copy_set(hosts, &sections).expect_err(&sections).to_string();
         assert!(error.contains(expected), "{error}");
     }
 }

@@ -18,7 +18,9 @@ const UNUSED_OPTIONS: &[&str] = &[
 ];
 
 pub(super) fn resource(document: &Document, resource: &ResourceConfig, lints: &mut Lints<'_>) {
-    if let Some(message) = copy_set(document, &resource.name).map_or_else(Some, |set| weakness(&resource.name, &set)) {
+    if let Some(message) = copy_set(document, &resource.name)
+        .map_or_else(|error| Some(error.to_string()), |set| weakness(&resource.name, &set))
+    {
         lints.report(&resource.place, message);
     }
     let inherited = resource.template.as_ref().map(|(_, template)| &**template).or(document.common.as_ref());

@@ -10,6 +10,19 @@ use crate::io::ublk::UblkSupport;
 use crate::manager::agents::{DeviceReply, FrontEnd};
 use crate::manager::program::run_line;
 
+/// What a node lacks for its configured front end.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(in crate::daemon) enum FrontEndError {
+    #[error(
+        "cannot create a ublk device: this needs io_uring and the kernel module ublk_drv of Linux 6.12 or later; choose another front end"
+    )]
+    NoUblk,
+    #[error("cannot create a ublk device, because shimaid does not run as root; run `shimai run-as-root`")]
+    NotRoot,
+    #[error("the front end nbd needs the kernel module nbd")]
+    NoNbd,
+}
+
 /// The front ends that this daemon can create.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Drivers {
@@ -41,23 +54,18 @@ impl Drivers {
             FrontEnd::Auto if self.can_resize_ublk => Ok(FrontEnd::Ublk),
             FrontEnd::Auto | FrontEnd::Nbd if self.has_nbd => Ok(FrontEnd::Nbd),
             FrontEnd::Ublk if self.has_ublk => Ok(FrontEnd::Ublk),
-            FrontEnd::Ublk if self.is_privileged => Err(DeviceReply::Unavailable(
-                "cannot create a ublk device: this needs io_uring and the kernel module ublk_drv of Linux 6.12 or later; \
-                 choose another front end"
-                    .into(),
-            )),
-            FrontEnd::Ublk => Err(DeviceReply::Unavailable(
-                "cannot create a ublk device, because shimaid does not run as root; run `shimai run-as-root`".into(),
-            )),
+            FrontEnd::Ublk if self.is_privileged => Err(DeviceReply::Unavailable(FrontEndError::NoUblk.to_string())),
+            FrontEnd::Ublk => Err(DeviceReply::Unavailable(FrontEndError::NotRoot.to_string())),
             other => Err(DeviceReply::Declined(other)),
         }
     }
 
-    fn would_use_fuse(self, wanted: FrontEnd) -> Result<bool, String> {
+    fn would_use_fuse(self, wanted: FrontEnd) -> Result<bool, FrontEndError> {
         match self.choose(wanted) {
             Ok(_) => Ok(false),
-            Err(DeviceReply::Unavailable(why)) => Err(why),
-            Err(DeviceReply::Declined(FrontEnd::Nbd)) => Err("the front end nbd needs the kernel module nbd".into()),
+            Err(DeviceReply::Unavailable(_)) if self.is_privileged => Err(FrontEndError::NoUblk),
+            Err(DeviceReply::Unavailable(_)) => Err(FrontEndError::NotRoot),
+            Err(DeviceReply::Declined(FrontEnd::Nbd)) => Err(FrontEndError::NoNbd),
             Err(_) => Ok(true),
         }
     }
@@ -67,7 +75,7 @@ impl Drivers {
 ///
 /// # Errors
 /// The node lacks what its configured front end needs.
-pub(in crate::daemon) async fn would_use_fuse(node: &Node) -> Result<bool, String> {
+pub(in crate::daemon) async fn would_use_fuse(node: &Node) -> Result<bool, FrontEndError> {
     let has_io_uring = backend::select().is_ok_and(|selection| selection.backend == Backend::Uring);
     Drivers::probe(node.devices.front_end, has_io_uring).await.would_use_fuse(node.devices.front_end)
 }
@@ -115,7 +123,7 @@ mod tests {
         assert_eq!(with_nbd.would_use_fuse(FrontEnd::Auto), Ok(false));
         assert_eq!(with_nbd.would_use_fuse(FrontEnd::Fuse), Ok(true));
         assert_eq!(without_drivers.would_use_fuse(FrontEnd::Auto), Ok(true));
-        assert!(without_drivers.would_use_fuse(FrontEnd::Nbd).unwrap_err().contains("module nbd"));
-        assert!(with_nbd.would_use_fuse(FrontEnd::Ublk).unwrap_err().contains("ublk_drv"));
+        assert!(without_drivers.would_use_fuse(FrontEnd::Nbd).unwrap_err().to_string().contains("module nbd"));
+        assert!(with_nbd.would_use_fuse(FrontEnd::Ublk).unwrap_err().to_string().contains("ublk_drv"));
     }
 }

@@ -30,9 +30,10 @@ use std::time::Duration;
 use tokio::process::Child;
 use tokio::sync::watch;
 
-pub(super) use self::choice::would_use_fuse;
+pub(super) use self::choice::{FrontEndError, would_use_fuse};
 use self::node::Node;
 pub(super) use self::requests::listen;
+use self::resume::TakeoverError;
 use crate::daemon::resources::running::RunningResource;
 use crate::io::random::random_u64;
 use crate::io::task::{spawn, spawn_blocking};
@@ -147,7 +148,7 @@ pub(super) async fn take_over(
     running: &Arc<RunningResource>,
     promotion_id: u64,
     is_planned: bool,
-) -> Result<(), String> {
+) -> Result<(), TakeoverError> {
     let is_waiting = |device: &KernelDevice| {
         (device.target.resource == running.name() && device.promotion_id == Some(promotion_id))
             && device.is_usable()
@@ -156,21 +157,15 @@ pub(super) async fn take_over(
     for device in KernelDevice::all(node.run_dir()).into_iter().filter(is_waiting) {
         let path = device.path();
         if !is_planned && device.crashes >= CRASHES_MAX {
-            return Err(format!(
-                "{CRASHES_MAX} daemons in a row have crashed soon after taking over {}, so one of its requests may be the cause",
-                path.display()
-            ));
+            return Err(TakeoverError::RepeatedCrashes(path));
         }
         match reconnect(node, running, device.clone(), is_planned).await {
             Ok(()) => {}
             // The driver reports that as EBUSY or ENODEV.
             Err(_) if device.has_been_stopped() => {
-                return Err(format!(
-                    "{} was failed meanwhile, by a stop of its service, `detach-device` or the device timeout",
-                    path.display()
-                ));
+                return Err(TakeoverError::DeviceFailed(path));
             }
-            Err(error) => return Err(format!("cannot connect {} again: {error}", path.display())),
+            Err(error) => return Err(TakeoverError::Reconnect { path, error }),
         }
         tracing::info!(resource = running.name(), "the block device {} continues", path.display());
     }

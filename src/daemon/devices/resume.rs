@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::watch;
 
+use super::CRASHES_MAX;
 use super::node::Node;
 use crate::cluster::controller::{CRASH_RESUME_TIMEOUT, REPLACEMENT_TIMEOUT, Resumption};
 use crate::control::Verb;
@@ -75,11 +76,34 @@ pub(in crate::daemon) struct Resumptions {
     progress: watch::Sender<Progress>,
 }
 
+/// Why a resource or its devices were not taken over from the previous daemon.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::daemon) enum TakeoverError {
+    #[error(transparent)]
+    Promotion(#[from] ResumeRefusal),
+    #[error(transparent)]
+    Resource(#[from] RequestError),
+    #[error("the cluster manages the resource, but does not grant it")]
+    NotGranted,
+    #[error(
+        "{CRASHES_MAX} daemons in a row have crashed soon after taking over {0}, so one of its requests may be the cause"
+    )]
+    RepeatedCrashes(PathBuf),
+    #[error("{0} was failed meanwhile, by a stop of its service, `detach-device` or the device timeout")]
+    DeviceFailed(PathBuf),
+    #[error("cannot connect {} again: {error}", .path.display())]
+    Reconnect {
+        path: PathBuf,
+        #[source]
+        error: std::io::Error,
+    },
+}
+
 #[derive(Debug, Default)]
 struct Progress {
     is_running: bool,
     /// By resource, the result of the takeover once there is one.
-    results: BTreeMap<String, Option<Result<(), String>>>,
+    results: BTreeMap<String, Option<Result<(), TakeoverError>>>,
 }
 
 impl Resumptions {
@@ -187,10 +211,10 @@ async fn take_over(node: Arc<Node>, mut resource: ResourceTakeover, is_planned: 
     let limit = resource.deadline.since(clock::now()) + REPORT_DELAY;
     let promotion = tokio::time::timeout(limit, continue_promotion(&node, &mut resource)).await;
     let name = resource.name;
-    let result = match promotion.unwrap_or_else(|_| Err(ResumeRefusal::TimedOut.to_string())) {
+    let result = match promotion.unwrap_or_else(|_| Err(ResumeRefusal::TimedOut.into())) {
         Ok(Some(promotion)) => match node.require(&name) {
             Ok(running) => super::take_over(&node, &running, promotion, is_planned).await,
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         },
         other => other.map(|_| ()),
     };
@@ -207,10 +231,10 @@ async fn take_over(node: Arc<Node>, mut resource: ResourceTakeover, is_planned: 
 }
 
 /// Brings the resource up, and returns the id of its promotion if it has one that continues.
-async fn continue_promotion(node: &Arc<Node>, resource: &mut ResourceTakeover) -> Result<Option<u64>, String> {
+async fn continue_promotion(node: &Arc<Node>, resource: &mut ResourceTakeover) -> Result<Option<u64>, TakeoverError> {
     if let Some(configuration) = resource.configuration.clone() {
         if managed::has_grants(node, &resource.name).await.is_some() {
-            return Err("the cluster manages the resource, but does not grant it".to_owned());
+            return Err(TakeoverError::NotGranted);
         }
         let (node, name) = (Arc::clone(node), resource.name.clone());
         let up = operate::run_uncancellable(async move {
@@ -218,10 +242,10 @@ async fn continue_promotion(node: &Arc<Node>, resource: &mut ResourceTakeover) -
             let _guard = node.resource_locks.acquire(&name, Verb::Up, &out).await;
             operate::bring_up(&node, &node.config(configuration.to_str())?, &name, None, &out).await
         });
-        up.await.map_err(|error| error.to_string())?;
+        up.await?;
     }
     let Some(outcome) = &mut resource.outcome else { return Ok(None) };
-    outcome.recv().await.unwrap_or(Err(ResumeRefusal::Demoted)).map(Some).map_err(|refusal| refusal.to_string())
+    outcome.recv().await.unwrap_or(Err(ResumeRefusal::Demoted)).map(Some).map_err(TakeoverError::Promotion)
 }
 
 /// Waits until the takeover of one resource, or all of it, has ended. Returns whether that took any time.
@@ -246,8 +270,8 @@ pub(in crate::daemon) async fn wait(node: &Node, resource: Option<&str>) -> Resu
     let has_waited = !has_ended(&progress.borrow());
     let progress = progress.wait_for(has_ended).await.map_err(|_| RequestError::Interrupted)?;
     let results = progress.results.iter().filter(|(name, _)| resource.is_none_or(|resource| resource == *name));
-    let failure = |(name, result): (&String, &Option<Result<(), String>>)| {
-        let why = result.clone()?.err()?;
+    let failure = |(name, result): (&String, &Option<Result<(), TakeoverError>>)| {
+        let why = result.as_ref()?.as_ref().err()?;
         let message = format!("the new daemon has not taken over {name}: {why}");
         Some((name.clone(), RequestError::Cluster { message, is_usage: false, next: Some(format!("why {name}")) }))
     };

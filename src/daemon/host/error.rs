@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::cluster::catalog::CatalogError;
+use crate::config::CopySetError;
 use crate::control::refusal::{ConfigurationRefusal, EXIT_FAILURE};
 use crate::control::{Response, Verb};
 use crate::engine::EngineError;
@@ -107,6 +108,12 @@ pub(in crate::daemon) enum RequestError {
     /// The errors of a request on several resources, each with the resource's name.
     #[error("{}", format_several(.0))]
     Several(Vec<(String, RequestError)>),
+}
+
+impl From<CopySetError> for RequestError {
+    fn from(error: CopySetError) -> Self {
+        Self::Unsupported { message: error.to_string() }
+    }
 }
 
 impl From<SettingsError> for RequestError {

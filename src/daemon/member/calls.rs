@@ -97,7 +97,12 @@ fn dispatch(node: Arc<Node>, request: Request, call: MemberCall, rollouts: &mut 
         }
         R::VolumeStatus(name) => in_task(async move { reply(call, Ok(probe::local_status(&node, &name).await)) }),
         R::VolumeUsers(name) => in_task(async move { reply(call, users::local(&node, &name).await) }),
-        R::VolumeHost(needs) => in_task(async move { reply(call, probe::local_host(Arc::clone(&node), needs).await) }),
+        R::VolumeHost(needs) => in_task(async move {
+            reply(
+                call,
+                probe::local_host(Arc::clone(&node), needs).await.map_err(|error| CatalogError::new(error.to_string())),
+            )
+        }),
         R::VolumeAdopt(name) => {
             in_task(async move { reply(call, adopt::local_copy(&node, &name).await.map_err(CatalogError::new)) })
         }

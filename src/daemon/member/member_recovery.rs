@@ -183,7 +183,7 @@ async fn stop_services_and_manager(node: &Arc<Node>, manager: Arc<Manager>) -> b
 /// Asks the other members for a new store, and pauses if that fails. Returns whether it worked.
 async fn rejoin(node: &Node, reason: &str) -> bool {
     let attempt = async {
-        let (dir, others) = (directory(node), MemberFile::read(node).map_err(|problem| problem.to_string())?.others);
+        let (dir, others) = (directory(node), MemberFile::read(node)?.others);
         if others.is_empty() {
             return Err(
                 "no other member is known; run `shimai cluster destroy --force`, and create or join a cluster".into()
@@ -244,20 +244,22 @@ async fn watch(node: &Arc<Node>, supervisor_id: u64, manager: &Weak<Manager>) ->
 }
 
 /// Repairs the member's files, and records the addresses of the other members.
-fn update_files(node: &Node, supervisor_id: u64, others: Vec<SocketAddr>) -> Result<(), String> {
-    let repair =
-        || repair_files(node, supervisor_id, true).map_err(|error| format!("{}: {error}", directory(node).display()));
+fn update_files(node: &Node, supervisor_id: u64, others: Vec<SocketAddr>) -> Result<(), RequestError> {
+    let repair = || {
+        repair_files(node, supervisor_id, true)
+            .map_err(|source| RequestError::System { action: format!("write {}", directory(node).display()), source })
+    };
     repair()?;
     let supervisor = lock_ignoring_poison(&node.recovery.supervisor);
     // A new store knows no members before it has received the log.
     if supervisor.supervisor_id != supervisor_id || others.is_empty() {
         return Ok(());
     }
-    let member_file = MemberFile::read(node).map_err(|problem| problem.to_string())?;
+    let member_file = MemberFile::read(node)?;
     if member_file.others == others {
         return Ok(());
     }
-    MemberFile { others, ..member_file }.write(node).map_err(|problem| problem.to_string())?;
+    MemberFile { others, ..member_file }.write(node)?;
     drop(supervisor);
     repair()
 }

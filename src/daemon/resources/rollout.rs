@@ -37,7 +37,7 @@ use crate::daemon::host::membership::cluster_error;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::io::task::spawn;
 use crate::manager::ROLLOUT;
-use crate::manager::consensus::{Consensus, MemberCall};
+use crate::manager::consensus::{CallError, Consensus, MemberCall};
 
 /// The default timeout for peers to reconnect: more than twice DRBD's `connect-int`.
 const TRIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -103,6 +103,21 @@ pub(in crate::daemon) async fn adjust(
     Ok(())
 }
 
+/// Why a phase has failed.
+#[derive(Debug, thiserror::Error)]
+enum RolloutError {
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    Calls(Vec<CallError>),
+    #[error("{node}: {error}")]
+    BadReply {
+        node: String,
+        #[source]
+        error: serde_json::Error,
+    },
+    #[error("the files of {node} and {peer} disagree about {name}")]
+    Disagreement { node: String, peer: String, name: String },
+}
+
 /// The coordinator of a rollout.
 struct Rollout {
     consensus: Consensus,
@@ -139,10 +154,11 @@ impl Rollout {
     }
 
     /// Runs the prepare phase: prints each node's steps, and checks that the nodes' options are compatible.
-    async fn prepare(&self) -> Result<(), String> {
+    async fn prepare(&self) -> Result<(), RolloutError> {
         let mut all = BTreeMap::new();
         for (node, reply) in self.run_phase_on_all(RolloutPhase::Prepare).await? {
-            let prepared: Prepared = serde_json::from_slice(&reply).map_err(|error| format!("{node}: {error}"))?;
+            let prepared: Prepared =
+                serde_json::from_slice(&reply).map_err(|error| RolloutError::BadReply { node: node.clone(), error })?;
             for step in &prepared.steps {
                 self.out.send(Response::Text(format!("{node}: {step}"))).await;
             }
@@ -153,7 +169,7 @@ impl Rollout {
 
     /// Sends a phase to all nodes concurrently, because each may wait for the others. Returns the replies by node, or
     /// the errors of all nodes that failed.
-    async fn run_phase_on_all(&self, phase: RolloutPhase) -> Result<BTreeMap<String, Vec<u8>>, String> {
+    async fn run_phase_on_all(&self, phase: RolloutPhase) -> Result<BTreeMap<String, Vec<u8>>, RolloutError> {
         self.out.set_waiting_for(format!("{} to finish the phase {phase:?}", self.nodes.join(" and ")));
         let body = serde_json::to_vec(&PhaseRequest { phase, ..self.phase_request.clone() })
             .expect("the value contains no maps, so it serializes");
@@ -164,8 +180,10 @@ impl Rollout {
             async move { consensus.call(&node, ROLLOUT, body, limit).await.map(|reply| (node, reply)) }
         };
         let replies = self.nodes.iter().map(send_phase).collect::<JoinSet<_>>().join_all().await;
-        let faults: Vec<String> = replies.iter().filter_map(|it| Some(it.as_ref().err()?.to_string())).collect();
-        if faults.is_empty() { Ok(replies.into_iter().flatten().collect()) } else { Err(faults.join("; ")) }
+        if replies.iter().all(Result::is_ok) {
+            return Ok(replies.into_iter().flatten().collect());
+        }
+        Err(RolloutError::Calls(replies.into_iter().filter_map(Result::err).collect()))
     }
 }
 
@@ -192,12 +210,12 @@ fn shared_options(own: &str, peer: &Peer) -> BTreeMap<String, String> {
 }
 
 /// Describes the first option on which two nodes disagree. The values are omitted, because they may be secret.
-fn disagreement(all: &BTreeMap<String, Prepared>) -> Option<String> {
+fn disagreement(all: &BTreeMap<String, Prepared>) -> Option<RolloutError> {
     let mut ends = all.iter().flat_map(|(node, prepared)| prepared.shared_options.iter().map(move |end| (node, end)));
     ends.find_map(|(node, (peer, ours))| {
         let theirs = all.get(peer)?.shared_options.get(node)?;
         let (name, _) = ours.iter().find(|(name, value)| theirs.get(*name) != Some(value))?;
-        Some(format!("the files of {node} and {peer} disagree about {name}"))
+        Some(RolloutError::Disagreement { node: node.clone(), peer: peer.clone(), name: name.clone() })
     })
 }
 

@@ -216,12 +216,12 @@ async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option
 }
 
 /// Inspects this node for a new volume.
-pub(in crate::daemon) async fn local_host(node: Arc<Node>, needs: Needs) -> Result<Host, String> {
+pub(in crate::daemon) async fn local_host(node: Arc<Node>, needs: Needs) -> Result<Host, tokio::task::JoinError> {
     let uses_fuse = if needs.fs.is_some() { devices::would_use_fuse(&node).await } else { Ok(false) };
-    spawn_blocking(move || inspect_host(&node, &needs, uses_fuse)).await.map_err(|error| error.to_string())
+    spawn_blocking(move || inspect_host(&node, &needs, uses_fuse)).await
 }
 
-fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, String>) -> Host {
+fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, devices::FrontEndError>) -> Host {
     let mut host =
         Host { objection: objection(node.name(), needs, uses_fuse).map(CatalogError::new), ..Host::default() };
     if let Some(directory) = &needs.directory
@@ -283,7 +283,7 @@ fn hidden_by(mount_point: &Path, needed: Vec<PathBuf>) -> Option<PathBuf> {
 }
 
 /// Why this node could not mount the volume or hold its address. `uses_fuse` is the result of [`devices::would_use_fuse`].
-fn objection(node: &str, needs: &Needs, uses_fuse: Result<bool, String>) -> Option<String> {
+fn objection(node: &str, needs: &Needs, uses_fuse: Result<bool, devices::FrontEndError>) -> Option<String> {
     if needs.vip.is_some() && effective_capabilities() & ADDRESS_CAPABILITIES != ADDRESS_CAPABILITIES {
         return Some(format!(
             "a virtual IP needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there"

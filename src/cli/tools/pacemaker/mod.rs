@@ -7,6 +7,7 @@ mod xpath;
 
 use std::io::Write;
 
+use anyhow::{anyhow, bail};
 use serde::Serialize;
 
 use super::arguments;
@@ -59,19 +60,18 @@ fn call(request: &impl Serialize, style: &OutputStyle) -> ToolOutput {
     }
 }
 
-fn call_daemon(request: &impl Serialize) -> Result<ToolReply, String> {
+fn call_daemon(request: &impl Serialize) -> anyhow::Result<ToolReply> {
     const NO_REPLY: &str = "shimaid closed the connection without a reply";
-    let common = arguments(Vec::new()).map_err(|error_message| error_message.message)?.common;
+    let common = arguments(Vec::new()).map_err(|error| anyhow!(error.message))?.common;
     let mut admin_request = control::Request::new(Verb::AgentTool, None);
-    admin_request.options.words = vec![serde_json::to_string(request).map_err(|error| error.to_string())?];
-    let mut responses =
-        send_request(&common.socket(), admin_request, common.deadline(false)).map_err(|error| error.to_string())?;
+    admin_request.options.words = vec![serde_json::to_string(request)?];
+    let mut responses = send_request(&common.socket(), admin_request, common.deadline(false))?;
     loop {
-        match responses.next_response().map_err(|error| error.to_string())? {
-            Some(Response::Text(text)) => return serde_json::from_str(&text).map_err(|error| error.to_string()),
+        match responses.next_response()? {
+            Some(Response::Text(text)) => return Ok(serde_json::from_str(&text)?),
             Some(Response::Progress { .. }) => {}
-            Some(other) => return Err(other.complaint().unwrap_or_else(|| NO_REPLY.into())),
-            None => return Err(NO_REPLY.into()),
+            Some(other) => bail!(other.complaint().unwrap_or_else(|| NO_REPLY.into())),
+            None => bail!(NO_REPLY),
         }
     }
 }

@@ -20,10 +20,10 @@ pub(super) fn select(cib: &str, xpath: &str, has_children: bool) -> ToolOutput {
 }
 
 /// The source text of each matching element. A matching attribute stands for its element.
-fn matches(cib: &str, xpath: &str, has_children: bool) -> Result<Vec<String>, String> {
-    let mut document = uppsala::parse(cib).map_err(|error| error.to_string())?;
+fn matches(cib: &str, xpath: &str, has_children: bool) -> Result<Vec<String>, uppsala::XmlError> {
+    let mut document = uppsala::parse(cib)?;
     document.prepare_xpath();
-    let value = XPathEvaluator::new().evaluate(&document, document.root(), xpath).map_err(|error| error.to_string())?;
+    let value = XPathEvaluator::new().evaluate(&document, document.root(), xpath)?;
     let XPathValue::NodeSet(nodes) = value else { return Ok(Vec::new()) };
     let element = |node| match document.element(node) {
         Some(_) => Some(node),

@@ -49,7 +49,7 @@ pub(in crate::daemon) fn is_multi_copy(resource: &Resource) -> bool {
 
 /// Returns the copy set that a configuration describes, or the reason why it cannot run.
 pub(in crate::daemon) fn copy_set(config: &Config, name: &str) -> Result<CopySet, RequestError> {
-    config.copy_set(name).map_err(|message| RequestError::Unsupported { message })
+    config.copy_set(name).map_err(RequestError::from)
 }
 
 /// Refuses a multi-copy resource whose configuration cannot run. The cluster has checked that of a catalog volume.
@@ -122,7 +122,7 @@ fn fails_without_quorum(resource: &Resource) -> bool {
 ///
 /// It fails while a peer that has left still uses a new peer's node id, so the caller should retry.
 pub(in crate::daemon) async fn apply_peers(running: &RunningResource, wanted: &Resource) -> Result<(), RequestError> {
-    wanted.check_multi_copy().map_err(|message| RequestError::Unsupported { message })?;
+    wanted.check_multi_copy()?;
     let parts = extended_settings(wanted, [0; 32])?.peers.into_iter().zip(digests(wanted)?).zip(connections(wanted)?);
     let peers: Vec<_> =
         parts.map(|((settings, digests), addresses)| PeerSpec { settings, digests, addresses }).collect();

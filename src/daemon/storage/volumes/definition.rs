@@ -138,7 +138,7 @@ pub(in crate::daemon) fn check(name: &str, volume: &Volume) -> Result<(), Catalo
         .map_err(|errors| invalid(errors.first().map(|error| error.kind.to_string()).unwrap_or_default()))?;
     let resource = config.resolve(name, "a").map_err(|error| invalid(error.to_string()))?;
     if volume.is_multi_copy {
-        resource.check_multi_copy().map_err(invalid)?;
+        resource.check_multi_copy().map_err(|error| invalid(error.to_string()))?;
     }
     extended_settings(&resource, [0; 32])
         .and_then(|_| digest(&resource, "verify-alg", volume.options.get("net.verify-alg").map(String::as_str)))
