@@ -1,6 +1,9 @@
 //! Questions from one daemon to another, sent over the cluster manager's connections.
 //!
 //! The body of a call is a topic, a space and the question in JSON. The reply is JSON too. `member::calls` receives the calls.
+//!
+//! A released refusal is only a sentence. A caller that puts `typed` before the topic gets `error` and a [`CatalogError`]
+//! in JSON as the reply instead. A member before 0.3.0 refuses that form without acting on it, and is asked again.
 
 use std::time::Duration;
 
@@ -10,16 +13,22 @@ use serde::de::DeserializeOwned;
 use crate::cluster::catalog::CatalogError;
 use crate::manager::consensus::{CallError, MemberCall};
 use crate::manager::{Manager, ROLLOUT};
+use crate::model::error_kind::ErrorKind;
 
 /// The refusal of a request that a member cannot decode. All releases send this text.
 pub(in crate::daemon) const UNSUPPORTED: &str = "this version does not support the request";
 
+/// The start of a call whose caller understands a reply with [`ERROR_PREFIX`].
+pub(in crate::daemon) const TYPED_PREFIX: &[u8] = b"typed ";
+/// The start of a reply that is an error. No JSON starts like this.
+const ERROR_PREFIX: &[u8] = b"error ";
+
 /// Why a question to a member has no reply.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::daemon) enum AskError {
-    /// The member's handler has failed with this message.
-    #[error("{0}")]
-    Refused(String),
+    /// The member's handler has failed.
+    #[error(transparent)]
+    Refused(CatalogError),
     /// The member runs a release that does not know the question.
     #[error("shimai on {node} does not support the request; upgrade it there")]
     Unsupported { node: String },
@@ -34,6 +43,18 @@ pub(in crate::daemon) enum AskError {
     BadReply { node: String, source: serde_json::Error },
 }
 
+impl AskError {
+    pub(in crate::daemon) fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Refused(error) => error.kind(),
+            Self::Unsupported { .. } => ErrorKind::Unsupported,
+            Self::NoReply(_) => ErrorKind::Unavailable,
+            Self::BadQuestion(_) => ErrorKind::Invalid,
+            Self::BadReply { .. } => ErrorKind::Failed,
+        }
+    }
+}
+
 /// Asks a member, which may be this one.
 pub(in crate::daemon) async fn ask<Q: Serialize + Sync, R: DeserializeOwned>(
     manager: &Manager,
@@ -43,18 +64,55 @@ pub(in crate::daemon) async fn ask<Q: Serialize + Sync, R: DeserializeOwned>(
     limit: Duration,
 ) -> Result<R, AskError> {
     let json = serde_json::to_string(question).map_err(AskError::BadQuestion)?;
-    match manager.consensus().call(node, ROLLOUT, [topic, &json].join(" ").into_bytes(), limit).await {
-        Ok(reply) => serde_json::from_slice(&reply).map_err(|source| AskError::BadReply { node: node.into(), source }),
+    let body = [topic, &json].join(" ").into_bytes();
+    let reply = match call(manager, node, [TYPED_PREFIX, &body].concat(), limit).await {
+        Err(AskError::Unsupported { .. }) => call(manager, node, body, limit).await?,
+        reply => reply?,
+    };
+    decode_reply(node, &reply)
+}
+
+fn decode_reply<R: DeserializeOwned>(node: &str, reply: &[u8]) -> Result<R, AskError> {
+    let unreadable = |source| AskError::BadReply { node: node.into(), source };
+    match reply.strip_prefix(ERROR_PREFIX) {
+        Some(error) => Err(serde_json::from_slice(error).map_or_else(unreadable, AskError::Refused)),
+        None => serde_json::from_slice(reply).map_err(unreadable),
+    }
+}
+
+async fn call(manager: &Manager, node: &str, body: Vec<u8>, limit: Duration) -> Result<Vec<u8>, AskError> {
+    match manager.consensus().call(node, ROLLOUT, body, limit).await {
+        Ok(reply) => Ok(reply),
         Err(CallError::Failed { node, why }) if why == UNSUPPORTED => Err(AskError::Unsupported { node }),
-        Err(CallError::Failed { why, .. }) => Err(AskError::Refused(why)),
+        Err(CallError::Failed { why, .. }) => Err(AskError::Refused(CatalogError::new(why))),
         Err(error) => Err(AskError::NoReply(error)),
     }
 }
 
-/// Replies to a call, or refuses it with a message.
+/// Replies to a call. A caller before 0.3.0 gets only the message of an error.
 pub(in crate::daemon) fn reply<R: Serialize>(call: MemberCall, result: Result<R, CatalogError>) {
     match result.and_then(|reply| serde_json::to_vec(&reply).map_err(|error| CatalogError::new(error.to_string()))) {
         Ok(body) => call.answer(body),
+        Err(why) if call.body.starts_with(TYPED_PREFIX) => call.answer(encode_error(why)),
         Err(why) => call.refuse(why.message),
+    }
+}
+
+fn encode_error(error: CatalogError) -> Vec<u8> {
+    // The kind can follow from a field that is not sent.
+    let kind = error.kind();
+    [ERROR_PREFIX, &serde_json::to_vec(&error.with_kind(kind)).expect("an error has no maps")].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_reaches_the_caller_with_its_kind_and_next_command() {
+        let sent = CatalogError::of(ErrorKind::NoSpace, "full").next("pool list");
+        let received = decode_reply::<()>("a", &encode_error(sent.clone()));
+        assert!(matches!(received, Err(AskError::Refused(error)) if error == sent));
+        assert_eq!(decode_reply::<String>("a", br#""error {}""#).unwrap(), "error {}");
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::node::Node;
 use super::volume_definitions;
 use crate::cluster::catalog::{CATALOG_LEVEL, CatalogError};
-use crate::daemon::host::member_calls::reply;
+use crate::daemon::host::member_calls::{TYPED_PREFIX, reply};
 use crate::daemon::monitoring::health;
 use crate::daemon::resources::rollout::{ActiveRollouts, PhaseRequest};
 use crate::daemon::resources::{multi_copy, nbd_ports};
@@ -42,6 +42,7 @@ impl Request {
     /// Returns `None` for a request that this version does not know.
     fn decode(body: &[u8]) -> Option<Self> {
         use serde_json::from_str;
+        let body = body.strip_prefix(TYPED_PREFIX).unwrap_or(body);
         let text = str::from_utf8(body).ok()?;
         let (topic, json) = text.split_once(' ').unwrap_or((text, ""));
         let request = match topic {

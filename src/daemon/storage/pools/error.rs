@@ -9,6 +9,7 @@ use super::lvm_report::ReportError;
 use crate::cluster::catalog::CatalogError;
 use crate::control::split_brain::size;
 use crate::io::process::ProcessError;
+use crate::model::error_kind::ErrorKind;
 
 /// Why a pool cannot do what was asked.
 #[derive(Debug, thiserror::Error)]
@@ -73,9 +74,30 @@ pub(in crate::daemon) enum PoolError {
     LvmReport(#[from] ReportError),
 }
 
+impl PoolError {
+    pub(in crate::daemon) fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Unknown { .. } => ErrorKind::NotFound,
+            Self::UnknownKind { .. } => ErrorKind::Unsupported,
+            Self::NoManager | Self::Hung(_) | Self::NoMarker { .. } | Self::LvmTimedOut { .. } => {
+                ErrorKind::Unavailable
+            }
+            Self::NoRoom { .. } | Self::ThinPoolFull { .. } => ErrorKind::NoSpace,
+            Self::Replicated(_) | Self::NoDirectory(_) | Self::DaemonDirectory { .. } | Self::NotThinPool { .. } => {
+                ErrorKind::Invalid
+            }
+            Self::DirectoryTaken { .. } | Self::Locked { .. } => ErrorKind::InUse,
+            Self::DirectoryNeedsRoot(_) | Self::LvmNeedsRoot | Self::LvmMissing | Self::LvmFailed { .. } => {
+                ErrorKind::Refused
+            }
+            _ => ErrorKind::Failed,
+        }
+    }
+}
+
 impl From<PoolError> for CatalogError {
     fn from(error: PoolError) -> Self {
-        Self::new(error.to_string())
+        Self::new(error.to_string()).with_kind(error.kind())
     }
 }
 

@@ -10,6 +10,7 @@ use crate::daemon::host::error::RequestError;
 use crate::daemon::host::member_calls::AskError;
 use crate::daemon::storage::pools::PoolError;
 use crate::manager::agents::FreezeError;
+use crate::model::error_kind::ErrorKind;
 use crate::replica::refusal::Refusal;
 
 /// Why a snapshot, or one node's part of it, has failed.
@@ -70,6 +71,14 @@ pub(in crate::daemon) enum SnapshotError {
 
 impl From<&SnapshotError> for CatalogError {
     fn from(error: &SnapshotError) -> Self {
-        Self::new(error.to_string())
+        use SnapshotError as E;
+        Self::new(error.to_string()).with_kind(match error {
+            E::NoRoom { .. } | E::NoRoomToOverwrite { .. } | E::ThinPoolFull { .. } => ErrorKind::NoSpace,
+            E::ManagerStopped | E::Lagging { .. } | E::Offline { .. } => ErrorKind::Unavailable,
+            E::Pool(error) => error.kind(),
+            E::Catalog(error) => error.kind(),
+            E::Call(error) => error.kind(),
+            _ => ErrorKind::Failed,
+        })
     }
 }
