@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 
 use tokio::sync::broadcast::Sender;
 
+use super::ResyncHook;
 use super::handle::{Control, ResourceMailbox};
 use super::specification::{HANDLER_TIMEOUT, ResourceSpec};
 use crate::control::status::events::HandlerCall;
@@ -34,28 +35,39 @@ pub(super) fn start_handler(
     spec: &ResourceSpec,
     status: &ResourceStatus,
     mailbox: &ResourceMailbox,
+    hook: Option<&ResyncHook>,
     id: HandlerId,
     handler: Handler,
     (volume, peer): (Option<usize>, Option<usize>),
 ) -> Option<Event> {
     let resource = spec.settings.name.clone();
     let failed = Some(Event::HandlerEnded { id, exit: None });
-    let Some(text) = spec.settings.handlers.get(&handler) else { return failed };
-    let mut command = Command::shell(text, HANDLER_TIMEOUT);
-    command.clear_environment = true;
-    let mut variables = environment(spec, status, volume, peer);
-    if matches!(handler, Handler::FencePeer | Handler::UnfencePeer) {
-        variables.push(("UP_TO_DATE_NODES".to_owned(), format!("{:#010x}", up_to_date_nodes(status))));
+    let hook = hook.filter(|_| ResyncHook::HANDLERS.contains(&handler)).cloned();
+    let text = spec.settings.handlers.get(&handler);
+    if text.is_none() && hook.is_none() {
+        return failed;
     }
-    command.environment = variables.into_iter().map(|(k, v)| (k.into(), v.into())).collect();
-    tracing::info!(resource, "handler {}: {text}", handler.name());
+    let command = text.map(|text| {
+        let mut command = Command::shell(text, HANDLER_TIMEOUT);
+        command.clear_environment = true;
+        let mut variables = environment(spec, status, volume, peer);
+        if matches!(handler, Handler::FencePeer | Handler::UnfencePeer) {
+            variables.push(("UP_TO_DATE_NODES".to_owned(), format!("{:#010x}", up_to_date_nodes(status))));
+        }
+        command.environment = variables.into_iter().map(|(k, v)| (k.into(), v.into())).collect();
+        tracing::info!(resource, "handler {}: {text}", handler.name());
+        command
+    });
     let call = start_event(spec, handler.name(), volume, peer);
     notify_event_clients(&spec.handler_calls, &call, None);
     let (theirs, calls, start_call) = (mailbox.clone(), spec.handler_calls.clone(), call.clone());
     let name = resource.clone();
     let thread = std::thread::Builder::new().name("handler".to_owned());
     let started = thread.spawn(move || {
-        let exit = run_handler(&name, handler.name(), &command);
+        let exit = match hook.is_none_or(|hook| hook.run(&name, handler)) {
+            true => command.map_or(Some(Exit::Code(0)), |command| run_handler(&name, handler.name(), &command)),
+            false => Some(Exit::Code(1)),
+        };
         notify_event_clients(&calls, &start_call, Some(wait_status(exit)));
         theirs.send_blocking(Control::HandlerExited { id, exit: exit.and_then(exit_code) });
     });

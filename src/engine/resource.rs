@@ -505,6 +505,7 @@ impl ResourceLoop {
                     &self.spec,
                     &status,
                     &self.mailbox,
+                    self.multi_copy.as_ref().and_then(|spec| spec.resync_hook.as_ref()),
                     id,
                     handler,
                     (volume, peer),

@@ -132,6 +132,7 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
         }
         Err(error) => return Err(cluster_error(error.to_string())),
     };
+    node.resync_hook.get_or_init(|| crate::daemon::storage::snapshots::resync_hook(node));
     node.copy_manager.set(&manager);
     // Lease renewals reach the volumes through this task, so it must not wait for a worker that computes a status report.
     let (runtime, orders) =

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::broadcast;
@@ -15,7 +15,7 @@ use crate::daemon::host;
 use crate::daemon::host::node::ShutdownPhase;
 use crate::engine::shared_port::ExportSource;
 use crate::engine::specification::Extensions;
-use crate::engine::{NbdListen, ResyncOrder};
+use crate::engine::{NbdListen, ResyncHook, ResyncOrder};
 use crate::io::descriptor::Descriptor;
 use crate::io::random::fill_random;
 use crate::io::task::spawn;
@@ -49,6 +49,8 @@ pub(in crate::daemon) struct Node {
     /// The resources that the cluster manager controls, each with its channel for events to the manager.
     managed: Mutex<BTreeMap<String, ManagerLink>>,
     pub(in crate::daemon) copy_manager: super::multi_copy::ManagerSlot,
+    /// Takes the snapshot before a resync. It is set before a manager starts a resource.
+    pub(in crate::daemon) resync_hook: OnceLock<ResyncHook>,
     /// The per-resource locks for bringing a resource up or down.
     pub(in crate::daemon) resource_locks: ResourceLocks,
     pub(in crate::daemon) nbd_ports: NbdPorts,
@@ -86,6 +88,7 @@ impl Node {
             handler_calls: broadcast::Sender::new(HANDLER_CALLS_MAX),
             managed: Mutex::default(),
             copy_manager: super::multi_copy::ManagerSlot::default(),
+            resync_hook: OnceLock::new(),
             resource_locks: ResourceLocks::default(),
             nbd_ports: NbdPorts::default(),
             storage_reports: Arc::default(),

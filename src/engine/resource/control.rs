@@ -7,6 +7,7 @@ use super::{ResourceLoop, differences, observer, require_certificates, sizes};
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::{PathStatus, ResourceStatus};
 use crate::control::vitals::Vitals;
+use crate::engine::ResyncHook;
 use crate::engine::disk::diskless_reasons::DiskCommand;
 use crate::engine::handle::{Control, ReplyCallback};
 use crate::engine::nbd::exports::export_names;
@@ -129,7 +130,7 @@ impl ResourceLoop {
         }
     }
 
-    pub(super) fn on_command(&mut self, id: CommandId, command: Command, callback: ReplyCallback) {
+    pub(super) fn on_command(&mut self, id: CommandId, mut command: Command, callback: ReplyCallback) {
         // The replica tracks only one `Down` command, which the loop itself has issued or will issue.
         if !self.shutdown.is_running() && matches!(command, Command::Down) {
             return self.begin_stop(callback);
@@ -146,6 +147,11 @@ impl ResourceLoop {
         if let Command::Adjust { peers, volumes, handlers, suspend_without_data } = command.clone() {
             let settings = Settings { peers, volumes, handlers, suspend_without_data, ..self.spec.settings.clone() };
             self.adjusting.insert(id, settings);
+        }
+        if let Command::Adjust { handlers, .. } = &mut command
+            && self.multi_copy.as_ref().is_some_and(|spec| spec.resync_hook.is_some())
+        {
+            ResyncHook::subscribe(handlers);
         }
         if let Command::Detach { volume, .. } = &command {
             self.reasons.begin(id, *volume, DiskCommand::Detach);

@@ -12,8 +12,8 @@ use crate::control::copies::CopyStatus;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::ResourceStatus;
 use crate::engine::handle::ReplyCallback;
-use crate::engine::handlers;
 use crate::engine::specification::PeerAddresses;
+use crate::engine::{ResyncHook, handlers};
 use crate::model::copies::{CopyReport, GrantView};
 use crate::model::ids::CommandId;
 use crate::model::time::Instant;
@@ -27,6 +27,7 @@ use crate::replica::{MultiCopyOptions, Resource};
 #[derive(Clone)]
 pub(crate) struct MultiCopySpec {
     pub(crate) options: MultiCopyOptions,
+    pub(crate) resync_hook: Option<ResyncHook>,
     /// Called on the resource's thread with each changed report, so no report follows the thread's exit.
     pub(crate) on_report: Arc<dyn Fn(CopyReport) + Send + Sync>,
 }
@@ -62,7 +63,13 @@ pub(crate) enum CopyRequest {
 /// Creates the replica under the rules that the resource is started with.
 pub(super) fn new_replica(settings: &Settings, multi_copy: Option<&MultiCopySpec>) -> Resource {
     match multi_copy {
-        Some(spec) => Resource::new_multi_copy(settings.clone(), spec.options.clone()),
+        Some(spec) => {
+            let mut settings = settings.clone();
+            if spec.resync_hook.is_some() {
+                ResyncHook::subscribe(&mut settings.handlers);
+            }
+            Resource::new_multi_copy(settings, spec.options.clone())
+        }
         None => Resource::new(settings.clone()),
     }
 }

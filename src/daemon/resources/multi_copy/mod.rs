@@ -111,7 +111,7 @@ pub(in crate::daemon) fn prepare_start(
         }
     };
     let options = MultiCopyOptions { fails_without_quorum: fails_without_quorum(resource), is_alone };
-    Ok(Some(MultiCopySpec { options, on_report: Arc::new(on_report) }))
+    Ok(Some(MultiCopySpec { options, resync_hook: node.resync_hook.get().cloned(), on_report: Arc::new(on_report) }))
 }
 
 fn fails_without_quorum(resource: &Resource) -> bool {

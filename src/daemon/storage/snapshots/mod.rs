@@ -38,7 +38,7 @@ use crate::manager::consensus::MemberCall;
 
 pub(in crate::daemon) use self::commands::{create, perform};
 pub(in crate::daemon) use self::error::SnapshotError;
-pub(in crate::daemon) use self::resync::{perform_resync_handler, resync_problem};
+pub(in crate::daemon) use self::resync::{perform_resync_handler, resync_hook, resync_problem};
 pub(in crate::daemon) use crate::manager::agents::thaw_leftovers;
 
 pub(in crate::daemon) const TOPIC: &str = "snapshot";

@@ -1,7 +1,7 @@
-//! `volume resync-snapshot`: keeps a consistent image of this node's disk while a resync overwrites it.
+//! Keeps a consistent image of this node's disk while a resync overwrites it.
 //!
-//! The handlers `before-resync-target` and `after-resync-target` of a multi-copy volume run the command, and the replica
-//! waits for the first. `cluster::catalog` decides which snapshot is due. Only a pool with fast snapshots takes it.
+//! A multi-copy resource calls [`resync_hook`] before and after a resync to this node, and waits for the first
+//! call. `cluster::catalog` decides which snapshot is due. Only a pool with fast snapshots takes it.
 
 use std::sync::Arc;
 
@@ -11,11 +11,28 @@ use crate::cluster::catalog::{self, CatalogError, Disk, DiskId, Edit};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::PoolStorage;
+use crate::engine::{ResyncEvent, ResyncHook};
 use crate::io::random::random_u64;
 use crate::io::task::spawn;
 use crate::manager::Manager;
 
-/// Runs the command. It does nothing outside a cluster, where no snapshot can be recorded.
+/// Returns the hook for this node's resources.
+pub(in crate::daemon) fn resync_hook(node: &Arc<Node>) -> ResyncHook {
+    let (node, runtime) = (Arc::downgrade(node), tokio::runtime::Handle::current());
+    ResyncHook(Arc::new(move |ResyncEvent { resource, has_finished, done }: ResyncEvent| {
+        let Some(node) = node.upgrade() else { return };
+        let _context = runtime.enter();
+        spawn(async move {
+            match perform_resync_handler(&node, resource.clone(), has_finished).await {
+                Ok(()) => _ = done.send(()),
+                Err(error) => tracing::warn!(resource, "{error}"),
+            }
+        });
+    }))
+}
+
+/// Does the work of the hook, and of `volume resync-snapshot`, which the definitions of release 0.2.0 run as a handler.
+/// It does nothing outside a cluster, where no snapshot can be recorded.
 pub(in crate::daemon) async fn perform_resync_handler(
     node: &Arc<Node>,
     volume: String,

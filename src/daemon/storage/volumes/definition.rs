@@ -90,25 +90,6 @@ pub(in crate::daemon) fn check_address_family(
     }
 }
 
-/// Returns a multi-copy volume with the handlers that take a snapshot before a resync, ahead of the operator's own.
-/// Without the program `shimai` there are none, because a handler that fails keeps the resync from starting.
-pub(super) fn with_resync_handlers(name: &str, volume: &Volume) -> Volume {
-    let mut volume = volume.clone();
-    let beside_daemon = std::env::current_exe().ok().map(|daemon| daemon.with_file_name("shimai"));
-    let installed = ["/usr/local/bin/shimai", "/usr/bin/shimai"].map(std::path::PathBuf::from);
-    let program = beside_daemon.into_iter().chain(installed).find(|program| volume.is_multi_copy && program.is_file());
-    let Some(program) = program else { return volume };
-    let program = program.display().to_string().replace('\'', r"'\''");
-    for (key, arguments, separator) in
-        [("handlers.before-resync-target", "begin", " || exit; "), ("handlers.after-resync-target", "end", "; ")]
-    {
-        let own = format!("'{program}' volume resync-snapshot {arguments} {name}");
-        let commands: Vec<String> = [own].into_iter().chain(volume.options.remove(key)).collect();
-        volume.options.insert(key.into(), commands.join(separator));
-    }
-    volume
-}
-
 /// Checks that a node could run the volume with its options.
 pub(in crate::daemon) fn check(name: &str, volume: &Volume) -> Result<(), CatalogError> {
     let invalid = |why: String| CatalogError::usage(format!("the options of {name} are invalid: {why}"));

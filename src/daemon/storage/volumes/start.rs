@@ -98,7 +98,7 @@ async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) ->
         let volume = state.catalog().volumes.get(&name);
         match volume.and_then(|volume| Some((volume, volume.host(&own_name)?))) {
             Some((volume, copy)) => {
-                let text = definition::render(&state, &name, &definition::with_resync_handlers(&name, volume));
+                let text = definition::render(&state, &name, volume);
                 files::install(&state_dir, &name, copy, &text)
             }
             None => files::uninstall(&state_dir, &own_name, &name, state.catalog()),
