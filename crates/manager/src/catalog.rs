@@ -16,6 +16,7 @@ use crate::Boxed;
 use shimai_cluster::catalog::{COPIES_LEVEL, CatalogError, Edit, SAFETY_LEVEL, can_apply, is_online};
 use shimai_cluster::state::{ClusterState, Entry, MemberKind};
 use shimai_io::random::random_u64;
+use shimai_model::error_kind::ErrorKind;
 
 /// The body of a [`ROLLOUT`] call that a daemon answers with its [`CATALOG_LEVEL`](shimai_cluster::catalog::CATALOG_LEVEL) in
 /// decimal. Release 0.1.0 refuses the call.
@@ -94,7 +95,10 @@ impl Manager {
                     return Ok(());
                 }
             }
-            Err(CatalogError::new("other changes of pools and volumes kept conflicting with this one; try again"))
+            Err(CatalogError::of(
+                ErrorKind::Busy,
+                "other changes of pools and volumes kept conflicting with this one; try again",
+            ))
         })
     }
 
@@ -117,7 +121,7 @@ impl Manager {
             }
             if Instant::now() >= deadline {
                 let error = ProposeError::Unknown("this node has lost its leader".into());
-                return Err(CatalogError::new(error.to_string()).next("quorum status"));
+                return Err(CatalogError::of(ErrorKind::OutcomeUnknown, error.to_string()).next("quorum status"));
             }
         }
     }
@@ -154,6 +158,26 @@ impl Manager {
             let state = self.wait_for_current_state().await?;
             self.check_members_support_catalog(&state, 1).await?;
             if state.catalog().version == 0 { self.wait_for_joined_nodes().await } else { Ok(state) }
+        })
+    }
+
+    /// Like [`writable_state`](Self::writable_state), but first catches up with the leader. A command that finds nothing to
+    /// change commits no transaction, so it would not notice that this member lags.
+    ///
+    /// # Errors
+    /// There is no quorum, or a member does not support the catalog.
+    pub fn caught_up_state(&self) -> Boxed<'_, Result<Arc<ClusterState>, CatalogError>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + UPDATE_WINDOW;
+            // The log of a cluster without a catalog stays readable for release 0.1.0.
+            while self.writable_state().await?.catalog().version > 0 {
+                match self.consensus.propose(Edit::barrier(self.consensus.node())).await {
+                    Ok(_) => break,
+                    Err(ProposeError::Unknown(_)) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
+                    Err(_) => return Err(no_quorum()),
+                }
+            }
+            Ok(self.consensus.latest())
         })
     }
 
@@ -264,11 +288,13 @@ fn check_levels(needed: u32, replies: Vec<(&str, Result<Vec<u8>, CallError>)>) -
         }
         _ => return Ok(()),
     };
-    Err(CatalogError::new(message).next("cluster status"))
+    let kind = if outdated.is_empty() { ErrorKind::Unavailable } else { ErrorKind::Unsupported };
+    Err(CatalogError::of(kind, message).next("cluster status"))
 }
 
 fn no_quorum() -> CatalogError {
-    CatalogError::new("this partition has no quorum, so it cannot make changes").next("quorum status")
+    CatalogError::of(ErrorKind::NoQuorum, "this partition has no quorum, so it cannot make changes")
+        .next("quorum status")
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ pub enum ErrorKind {
     NotFound,
     /// An object of that name exists already.
     Exists,
-    /// The idempotency key belongs to a different request.
+    /// The idempotency key belongs to a different request, or the name to an object with other settings.
     Conflict,
     /// A client, a service or another object needs the object.
     InUse,

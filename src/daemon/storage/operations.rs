@@ -27,11 +27,13 @@ async fn commit_due_changes(manager: &Weak<Manager>) {
         let catalog = state.catalog();
         let has_work = catalog.volumes.values().any(|volume| volume.operation.is_some())
             || catalog.tombstones.values().any(|tombstone| !state.members.contains_key(&tombstone.node));
+        let has_work = has_work || is_leader && catalog::has_requests_to_end(&state);
         let has_copy_changes = is_leader && catalog::has_due_copy_changes(&state);
         if is_leader && has_work || has_copy_changes {
             let Some(manager) = manager.upgrade() else { return };
             let advance = |edit: &mut Edit<'_>| {
                 catalog::advance(edit);
+                catalog::end_requests(edit);
                 Ok(())
             };
             let advance_copies = |edit: &mut Edit<'_>| {

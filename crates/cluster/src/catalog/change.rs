@@ -21,6 +21,7 @@ use super::{
     is_online, resources,
 };
 use crate::state::timeline::StorageKind;
+use shimai_model::error_kind::ErrorKind;
 
 /// The first minor number for a copy that moves to a node where its own is taken. It is above those of new volumes.
 const SPARE_MINOR_BASE: u32 = 11_000;
@@ -49,7 +50,7 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
         if !is_current(edit.state, name, node) {
             let message =
                 format!("the copy of {name} on {node} is not in sync; try again when its resync has finished");
-            return Err(CatalogError::new(message).next(format!("why {name}")));
+            return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("why {name}")));
         }
         if let Some(pool) = &copy.disk.pool {
             check_room(&edit.catalog, offers, (pool, node), size - volume.size)?;
@@ -83,14 +84,14 @@ pub fn plan_rollback(
         let message = format!(
             "a rollback first takes a snapshot, but {name} has {SNAPSHOTS_MAX}, which is the limit; delete one"
         );
-        return Err(CatalogError::new(message).next(format!("snapshot list {name}")));
+        return Err(CatalogError::of(ErrorKind::NoSpace, message).next(format!("snapshot list {name}")));
     }
     let last = volume.snapshots.keys().filter_map(|it| it.strip_prefix("before-rollback-")?.parse::<u32>().ok()).max();
     let saved_as = format!("before-rollback-{}", u64::from(last.unwrap_or(0)) + 1);
     // The replaced data is kept on one node, which must stay.
     if let Some(node) = volume.copies.keys().find(|node| will_leave(edit.state, name, node)) {
         let message = format!("the copy of {name} on {node} is being removed; try again when that has finished");
-        return Err(CatalogError::new(message).next(format!("volume show {name}")));
+        return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("volume show {name}")));
     }
     let kind = OperationKind::Rollback { snapshot: snapshot.into(), saved_as: saved_as.clone() };
     let mut operation = new_operation(edit, kind, source.size);
@@ -228,11 +229,11 @@ pub fn plan_delete(edit: &mut Edit<'_>, name: &str, keeps_disks: bool) -> Result
     let users = resources::foreign_users(&edit.configuration(), name, &volume);
     if !users.is_empty() {
         let message = format!("cannot delete {name}: it is in use by the cluster resources {}", users.join(", "));
-        return Err(CatalogError::new(message).next(format!("resource delete {}", users.join(" "))));
+        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("resource delete {}", users.join(" "))));
     }
     if let Some(clone) = volume.snapshots.values().filter_map(|it| edit.catalog.reader_of(it)).find(|it| *it != name) {
         let message = format!("cannot delete {name}: its clone {clone} is still being built");
-        return Err(CatalogError::new(message).next(format!("volume show {clone}")));
+        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("volume show {clone}")));
     }
     let nodes =
         volume.operation.iter().flat_map(|it| it.nodes.keys()).map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -310,7 +311,7 @@ pub(super) fn idle_volume(edit: &Edit<'_>, name: &str) -> Result<Volume, Catalog
 
 fn check_formatted(name: &str, volume: &Volume) -> Result<(), CatalogError> {
     match volume.mount.as_ref().is_some_and(|mount| mount.state == MountState::Unformatted) {
-        true => Err(CatalogError::new(format!("the file system of {name} has not been created yet"))
+        true => Err(CatalogError::of(ErrorKind::Busy, format!("the file system of {name} has not been created yet"))
             .next(format!("why {name}"))),
         false => Ok(()),
     }
@@ -319,10 +320,11 @@ fn check_formatted(name: &str, volume: &Volume) -> Result<(), CatalogError> {
 pub(super) fn check_copy_is_online(edit: &Edit<'_>, name: &str, node: &str) -> Result<(), CatalogError> {
     match is_online(edit.state, node) {
         true => Ok(()),
-        false => {
-            Err(CatalogError::new(format!("{node} has a copy of {name} and is offline; start it first"))
-                .next("node list"))
-        }
+        false => Err(CatalogError::of(
+            ErrorKind::Unavailable,
+            format!("{node} has a copy of {name} and is offline; start it first"),
+        )
+        .next("node list")),
     }
 }
 

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::state::ClusterState;
 use shimai_model::copies::CopySet;
+use shimai_model::error_kind::ErrorKind;
 
 /// The pool for a new copy that names none: that of the copy that it replaces, or else the volume's.
 #[must_use]
@@ -34,7 +35,7 @@ pub fn plan_add_copy(
     let (state, volume, node) = (edit.state, idle_volume(edit, name)?, request.node.as_str());
     check_node(state, node)?;
     if volume.host(node).is_some() {
-        return Err(CatalogError::usage(format!("{node} is a host of {name} already")).next(show(name)));
+        return Err(CatalogError::of(ErrorKind::Exists, format!("{node} is a host of {name} already")).next(show(name)));
     }
     check_schedulable(state, &edit.configuration(), node)?;
     let mut set = copy_set(state, name).cloned().unwrap_or_else(|| single_site(&volume.copies));
@@ -119,7 +120,7 @@ fn show(name: &str) -> String {
 }
 
 fn no_host(name: &str, node: &str) -> CatalogError {
-    CatalogError::usage(format!("{name} has no copy on {node:?}")).next(show(name))
+    CatalogError::of(ErrorKind::NotFound, format!("{name} has no copy on {node:?}")).next(show(name))
 }
 
 fn choose_site(name: &str, set: &CopySet, request: &NewCopy) -> Result<u8, CatalogError> {
@@ -193,7 +194,7 @@ fn check_rules_can_change(edit: &Edit<'_>, name: &str, volume: &Volume) -> Resul
         if !good.contains(&node.as_str()) || volume.needs_resize {
             let message =
                 format!("the copy of {name} on {node} is not in sync; try again when its resync has finished");
-            return Err(CatalogError::new(message).next(format!("why {name}")));
+            return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("why {name}")));
         }
     }
     Ok(())

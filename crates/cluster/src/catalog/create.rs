@@ -15,6 +15,7 @@ use crate::configuration::Configuration;
 use crate::scheduler::volume_users;
 use crate::state::{ClusterState, MemberKind};
 use shimai_model::copies::COPIES_MAX;
+use shimai_model::error_kind::ErrorKind;
 use shimai_model::names;
 
 /// The number of copies of a volume without `--copies`, and the smallest.
@@ -123,7 +124,7 @@ pub fn plan_create(
     if let Some((node, _)) = offers.iter().find(|(_, offer)| offer.is_in_files) {
         let message =
             format!("a .res file on {node} defines {name} already; choose another name, or adopt that resource");
-        return Err(CatalogError::new(message).next(format!("volume adopt {name}")));
+        return Err(CatalogError::new(message).with_kind(ErrorKind::Conflict).next(format!("volume adopt {name}")));
     }
     let snapshot = match origin {
         Origin::Blank { .. } => None,
@@ -164,13 +165,12 @@ pub(super) fn new_operation(edit: &mut Edit<'_>, kind: OperationKind, size: u64)
 pub(super) fn check_unused_name(catalog: &Catalog, name: &str) -> Result<(), CatalogError> {
     check_name("volume", name)?;
     if catalog.volumes.contains_key(name) {
-        return Err(
-            CatalogError::usage(format!("the volume {name} exists already")).next(format!("volume show {name}"))
-        );
+        return Err(CatalogError::of(ErrorKind::Exists, format!("the volume {name} exists already"))
+            .next(format!("volume show {name}")));
     }
     if catalog.volumes.len() >= VOLUMES_MAX {
         let message = format!("cannot add {name}: the cluster has {VOLUMES_MAX} volumes, which is the limit");
-        return Err(CatalogError::new(message).next("volume list"));
+        return Err(CatalogError::of(ErrorKind::NoSpace, message).next("volume list"));
     }
     Ok(())
 }
@@ -183,17 +183,17 @@ pub(super) fn check_pool(catalog: &Catalog, pool: &str) -> Result<(), CatalogErr
         Some(nearest) => format!("there is no pool {pool:?}; did you mean {nearest}?"),
         None => format!("there is no pool {pool:?}"),
     };
-    Err(CatalogError::usage(message).next("pool list"))
+    Err(CatalogError::of(ErrorKind::NotFound, message).next("pool list"))
 }
 
 /// Checks that a name belongs to a member that can have disks, and that this node is online.
 pub(super) fn check_node(state: &ClusterState, node: &str) -> Result<(), CatalogError> {
     let error = match state.members.get(node) {
-        None => CatalogError::usage(format!("there is no node {node:?} in this cluster")),
+        None => CatalogError::of(ErrorKind::NotFound, format!("there is no node {node:?} in this cluster")),
         Some(member) if member.kind == MemberKind::Arbiter => {
             CatalogError::usage(format!("{node} is an arbiter, which has no disks"))
         }
-        Some(_) if !is_online(state, node) => CatalogError::new(format!("{node} is offline")),
+        Some(_) if !is_online(state, node) => CatalogError::of(ErrorKind::Unavailable, format!("{node} is offline")),
         Some(_) => return Ok(()),
     };
     Err(error.next("node list"))
@@ -213,15 +213,18 @@ pub(super) fn finished_snapshot<'a>(
 ) -> Result<&'a Snapshot, CatalogError> {
     let record = catalog.volume(volume)?;
     let error = match record.snapshots.get(name) {
-        None => CatalogError::usage(format!("the volume {volume} has no snapshot {name:?}")),
+        None => CatalogError::no_snapshot(volume, name),
         Some(_) if record.operation.as_ref().is_some_and(|it| matches!(it.kind, OperationKind::Delete { .. })) => {
-            CatalogError::new(format!("the volume {volume} is being deleted"))
+            CatalogError::of(ErrorKind::Busy, format!("the volume {volume} is being deleted"))
         }
         Some(snapshot) if snapshot.is_lost() => {
             CatalogError::new(format!("the snapshot {volume}@{name} is lost: no member has its disk"))
         }
         Some(snapshot) if is_finished(snapshot) => return Ok(snapshot),
-        Some(_) => CatalogError::new(format!("the snapshot {volume}@{name} is not finished; try again when it is")),
+        Some(_) => CatalogError::of(
+            ErrorKind::Busy,
+            format!("the snapshot {volume}@{name} is not finished; try again when it is"),
+        ),
     };
     Err(error.next(format!("snapshot list {volume}")))
 }
@@ -245,7 +248,7 @@ pub(super) fn check_has_source(operation: &Operation, snapshot: &Snapshot) -> Re
     let nodes = snapshot.parts.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
     if operation.nodes.keys().any(|node| snapshot.incoming.contains_key(node)) {
         let message = format!("the snapshot has yet to be copied from {nodes}; try again when that has finished");
-        return Err(CatalogError::new(message).next("status"));
+        return Err(CatalogError::of(ErrorKind::Busy, message).next("status"));
     }
     Err(CatalogError::new(format!(
         "the snapshot is only on {nodes}, and none of those nodes can get a copy of the volume"
@@ -260,7 +263,9 @@ pub(super) fn check_room(
     (pool, node): (&str, &str),
     bytes: u64,
 ) -> Result<u64, CatalogError> {
-    let offer = offers.get(node).ok_or_else(|| CatalogError::new(format!("{node} is offline")).next("node list"))?;
+    let offer = offers
+        .get(node)
+        .ok_or_else(|| CatalogError::of(ErrorKind::Unavailable, format!("{node} is offline")).next("node list"))?;
     if let Some(objection) = &offer.objection {
         return Err(objection.clone());
     }
@@ -279,7 +284,7 @@ pub(super) fn check_room(
         }
         _ => return Ok(free),
     };
-    Err(CatalogError::new(message).next("pool list"))
+    Err(CatalogError::of(ErrorKind::NoSpace, message).next("pool list"))
 }
 
 /// The free space that a disk for `bytes` of data needs.
@@ -496,7 +501,10 @@ fn choose_nodes(
         (_, false) => format!("cannot create {name}: fewer than {copies} nodes can take a copy\n{reasons}"),
     };
     let next = objections.first().map_or_else(|| Some("cluster token".into()), |first| first.next.clone());
-    Err(CatalogError { next, ..CatalogError::new(message) })
+    let kind = [ErrorKind::NoSpace, ErrorKind::Unavailable]
+        .into_iter()
+        .find(|kind| objections.iter().any(|it| it.kind() == *kind));
+    Err(CatalogError { next, kind, ..CatalogError::new(message) })
 }
 
 /// The next slot whose minor number and port are free on all nodes that replied. The search goes round, so that a new volume does not get
@@ -511,5 +519,5 @@ fn free_slot(catalog: &Catalog, offers: &NodeOffers) -> Result<u16, CatalogError
     let is_free =
         |slot: &u16| !ports.contains(&(PORT_BASE + slot)) && !minors.contains(&(MINOR_BASE + u32::from(*slot)));
     let slot = (0..SLOTS).map(|step| (catalog.next_slot % SLOTS + step) % SLOTS).find(is_free);
-    slot.ok_or_else(|| CatalogError::new("no port from 17000 to 17999 is free on all nodes"))
+    slot.ok_or_else(|| CatalogError::of(ErrorKind::NoSpace, "no port from 17000 to 17999 is free on all nodes"))
 }

@@ -146,18 +146,32 @@ impl<'a> Edit<'a> {
         self.events.push(StorageEvent::new(kind, self.now, subject, node, detail));
     }
 
+    /// Whether anything differs from the state that the change is based on.
+    #[must_use]
+    pub fn has_changes(&self) -> bool {
+        *self.state.catalog() != self.catalog
+            || !self.grants.is_empty()
+            || !self.events.is_empty()
+            || self.configuration.is_some()
+            || self.voting.is_some()
+    }
+
+    /// A log entry that changes nothing. A member that has applied it knows every change that was committed before.
+    #[must_use]
+    pub fn barrier(node: &str) -> Entry {
+        let transaction = Box::new(Transaction { base: u64::MAX, ..Transaction::default() });
+        LogCommand::Catalog { transaction, revision: None }.encode(node)
+    }
+
     /// The log entry that commits the change, proposed by `node`. `None` if nothing has changed.
     #[must_use]
-    pub fn into_entry(self, id: u64, node: &str) -> Option<Entry> {
-        let (before, after) = (self.state.catalog(), &self.catalog);
-        if before == after
-            && self.grants.is_empty()
-            && self.events.is_empty()
-            && self.configuration.is_none()
-            && self.voting.is_none()
-        {
+    pub fn into_entry(mut self, id: u64, node: &str) -> Option<Entry> {
+        if !self.has_changes() {
             return None;
         }
+        // This change could hide that a request has reached its goal.
+        super::end_requests(&mut self);
+        let (before, after) = (self.state.catalog(), &self.catalog);
         let volumes = changes(&before.volumes, &after.volumes);
         let moves = |name: &String| bans::differs(before.volumes.get(name), after.volumes.get(name));
         let added = after.tombstones.iter().filter(|(id, _)| !before.tombstones.contains_key(*id));
@@ -178,6 +192,13 @@ impl<'a> Edit<'a> {
             grants: self.grants,
             events: self.events,
             voting: self.voting,
+            requests: after.requests.iter().filter(|it| before.request(it.id) != Some(*it)).cloned().collect(),
+            removed_requests: before
+                .requests
+                .iter()
+                .map(|it| it.id)
+                .filter(|id| after.request(*id).is_none())
+                .collect(),
             level: self.level,
         };
         let description = limits::truncate_command(self.descriptions.join("; "));

@@ -22,7 +22,9 @@ mod copy_health;
 mod copy_set;
 mod create;
 mod edit;
+mod goals;
 mod interval;
+mod labels;
 mod moves;
 mod placement;
 mod pools;
@@ -34,6 +36,7 @@ mod snapshot_parts;
 mod snapshot_retention;
 mod snapshots;
 mod steps;
+mod submission;
 #[cfg(test)]
 mod tests;
 mod users;
@@ -53,7 +56,11 @@ pub use copy_set::{
 };
 pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, plan_create};
 pub use edit::Edit;
+pub use goals::{
+    enabled_services, end_request, end_requests, has_reached, has_requests_to_end, request_outcome, undone,
+};
 pub use interval::{format_interval, parse_interval};
+pub use labels::change_labels;
 pub use moves::move_objection;
 pub use placement::check_site_is_allowed;
 pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
@@ -74,6 +81,7 @@ pub use snapshots::{
     request_snapshot,
 };
 pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_of};
+pub use submission::{Repetition, Submission, Submitted, Target};
 pub use users::{VolumeMounts, active_services, begin_restore, check_no_failed_stop, contents_id, updated_clients};
 
 pub use crate::state::catalog::*;

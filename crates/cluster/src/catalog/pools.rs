@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{CatalogError, DEFAULT_POOL, Disk, Edit, Pool, PoolKind, check_name, is_online};
 use crate::state::{ClusterState, MemberKind};
+use shimai_model::error_kind::ErrorKind;
 
 /// The limit on pools. Each is measured for the metrics.
 const POOLS_MAX: usize = 64;
@@ -45,11 +46,14 @@ pub fn plan_pool(
     check_name("pool", name)?;
     let (catalog, kind) = (state.catalog(), checked_kind(kind)?);
     if catalog.pool_kind(name).is_some_and(|existing| existing != kind) {
-        return Err(CatalogError::new(format!("pool {name} already exists")).next("pool list"));
+        return Err(CatalogError::new(format!("pool {name} already exists"))
+            .with_kind(ErrorKind::Conflict)
+            .next("pool list"));
     }
     let existing = catalog.pools.get(name);
     if existing.is_none() && catalog.pools.len() >= POOLS_MAX {
-        return Err(CatalogError::new(format!("a cluster can have at most {POOLS_MAX} pools")).next("pool list"));
+        return Err(CatalogError::of(ErrorKind::NoSpace, format!("a cluster can have at most {POOLS_MAX} pools"))
+            .next("pool list"));
     }
     let wanted = Pool { kind, nodes: nodes.iter().cloned().collect() };
     let targets = pool_nodes(state, &wanted);
@@ -58,16 +62,18 @@ pub fn plan_pool(
             true => format!("{node} is an arbiter, which has no pools"),
             false => format!("{node:?} is not a member of this cluster"),
         };
-        return Err(CatalogError::usage(message).next("status"));
+        return Err(CatalogError::of(ErrorKind::NotFound, message).next("status"));
     }
     if let Some(node) = targets.iter().find(|node| !is_online(state, node)) {
         let message = format!("cannot create pool {name} on {node}, which is offline; leave it out with --nodes");
-        return Err(CatalogError::new(message).next("status"));
+        return Err(CatalogError::of(ErrorKind::Unavailable, message).next("status"));
     }
     let overlaps =
         |pool: &Pool| pool.kind == wanted.kind && pool_nodes(state, pool).iter().any(|it| targets.contains(it));
     if let Some((other, _)) = catalog.pools.iter().find(|(other, pool)| *other != name && overlaps(pool)) {
-        return Err(CatalogError::new(format!("pool {other} already uses that storage")).next("pool list"));
+        return Err(
+            CatalogError::of(ErrorKind::InUse, format!("pool {other} already uses that storage")).next("pool list")
+        );
     }
     let changes_catalog = existing.is_none_or(|existing| merged_nodes(existing, nodes) != existing.nodes);
     Ok(PoolPlan { kind: wanted.kind, nodes: targets, changes_catalog })
@@ -113,14 +119,15 @@ pub fn delete_pool(edit: &mut Edit<'_>, name: &str) -> Result<Pool, CatalogError
     let users: Vec<&str> = users.map(|(volume, _)| volume.as_str()).collect();
     if !users.is_empty() {
         let message = format!("cannot delete pool {name}, because these volumes use it: {}", users.join(", "));
-        return Err(CatalogError::new(message).next("volume list"));
+        return Err(CatalogError::of(ErrorKind::InUse, message).next("volume list"));
     }
     if let Some(tombstone) = edit.catalog.tombstones.values().find(|it| is_inside(&it.disk)) {
         let (node, volume) = (&tombstone.node, &tombstone.disk.volume);
         let message = format!("cannot delete pool {name} until {node} has removed a deleted disk of {volume}");
-        return Err(CatalogError::new(message).next("status"));
+        return Err(CatalogError::of(ErrorKind::Busy, message).next("status"));
     }
-    let missing = || CatalogError::usage(format!("there is no pool {}", name.escape_debug())).next("pool list");
+    let missing =
+        || CatalogError::of(ErrorKind::NotFound, format!("there is no pool {}", name.escape_debug())).next("pool list");
     edit.catalog.pools.remove(name).ok_or_else(missing)
 }
 

@@ -13,6 +13,7 @@ use super::{
     CatalogError, Disk, Edit, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, Volume, copy_set, delete_snapshot,
 };
 use crate::state::ClusterState;
+use shimai_model::error_kind::ErrorKind;
 
 /// The start of the names of the snapshots that last only for one resync.
 pub(super) const RESYNC_PREFIX: &str = "before-resync-";
@@ -53,7 +54,7 @@ pub fn begin_resync_snapshot(edit: &mut Edit<'_>, volume: &str, node: &str, part
     // Each copy has at most one snapshot for a resync, so those may exceed the limit.
     if entry.snapshots.len() >= SNAPSHOTS_MAX && !name.starts_with(RESYNC_PREFIX) {
         let message = format!("{volume} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete one");
-        return Err(CatalogError::new(message).next(format!("snapshot list {volume}")));
+        return Err(CatalogError::of(ErrorKind::NoSpace, message).next(format!("snapshot list {volume}")));
     }
     let parts = [(node.to_owned(), SnapshotPart { disk: part.clone(), incarnation, is_ready: false })].into();
     let snapshot = Snapshot { id, at, size: entry.size, state: SnapshotState::Taken, parts, ..Snapshot::default() };

@@ -8,6 +8,7 @@ use super::{CatalogError, Edit, JobKind, Schedule, SnapshotState, Volume, copy_s
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
 use crate::status::Timestamp;
+use shimai_model::error_kind::ErrorKind;
 use shimai_model::member::Incarnation;
 use shimai_model::text::single_line;
 
@@ -101,7 +102,10 @@ pub fn set_schedule(edit: &mut Edit<'_>, volume: &str, job: JobKind, new: &Sched
 /// # Errors
 /// There is no such volume or schedule.
 pub fn delete_schedule(edit: &mut Edit<'_>, volume: &str, job: JobKind) -> Result<(), CatalogError> {
-    let missing = || CatalogError::usage(format!("{volume} has no {} schedule", job_name(job))).next("schedule list");
+    let missing = || {
+        CatalogError::of(ErrorKind::NotFound, format!("{volume} has no {} schedule", job_name(job)))
+            .next("schedule list")
+    };
     edit.volume(volume)?.schedules.remove(&job).map(drop).ok_or_else(missing)
 }
 

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::state::timeline::StorageKind;
 use crate::state::{ClusterState, Incarnation};
+use shimai_model::error_kind::ErrorKind;
 
 /// What the holder has observed while it captured a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,7 +54,7 @@ pub fn request_snapshot(
     let (state, record) = (edit.state, edit.catalog.volume(volume)?.clone());
     if record.snapshots.contains_key(name) {
         let message = format!("the snapshot {volume}@{name} already exists");
-        return Err(CatalogError::usage(message).next(format!("snapshot list {volume}")));
+        return Err(CatalogError::of(ErrorKind::Exists, message).next(format!("snapshot list {volume}")));
     }
     let busy_with = match &record.operation {
         Some(operation) => Some(operation.kind.command()),
@@ -69,7 +70,7 @@ pub fn request_snapshot(
     check_snapshots_are_finished(volume, &record)?;
     if record.snapshots.len() >= SNAPSHOTS_MAX {
         let message = format!("{volume} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete one");
-        return Err(CatalogError::new(message).next(format!("snapshot list {volume}")));
+        return Err(CatalogError::of(ErrorKind::NoSpace, message).next(format!("snapshot list {volume}")));
     }
     let Some(primary) = holder(state, volume).filter(|node| is_online(state, node)) else {
         return Err(CatalogError::new(no_primary(volume)).next(format!("why {volume}")));
@@ -165,13 +166,12 @@ pub fn record_part(edit: &mut Edit<'_>, volume: &str, disk: DiskId, outcome: &Re
 /// There is no such snapshot, or a clone or rollback is reading it.
 pub fn delete_snapshot(edit: &mut Edit<'_>, volume: &str, name: &str) -> Result<Snapshot, CatalogError> {
     let Some(snapshot) = edit.catalog.volume(volume)?.snapshots.get(name).cloned() else {
-        let message = format!("the volume {volume} has no snapshot {name:?}");
-        return Err(CatalogError::usage(message).next(format!("snapshot list {volume}")));
+        return Err(CatalogError::no_snapshot(volume, name));
     };
     if let Some(reader) = edit.catalog.reader_of(&snapshot) {
         let message =
             format!("the snapshot {volume}@{name} is being copied to {reader}; try again when that has finished");
-        return Err(CatalogError::new(message).next(format!("volume show {reader}")));
+        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("volume show {reader}")));
     }
     edit.volume(volume)?.snapshots.remove(name);
     for (node, disk) in snapshot.disks() {

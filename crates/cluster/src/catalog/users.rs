@@ -13,6 +13,7 @@ use crate::configuration::{ServiceKind, tree};
 use crate::scheduler::{effective, volume_users};
 use crate::state::ClusterState;
 use crate::status::{NodeStatus, code};
+use shimai_model::error_kind::ErrorKind;
 
 /// The largest number of client records of one volume. One record is enough to refuse a command.
 const CLIENTS_MAX: usize = 32;
@@ -90,7 +91,8 @@ pub fn active_services(state: &ClusterState, name: &str) -> Vec<(String, String)
 /// The message names the cluster resource.
 pub fn check_no_failed_stop(state: &ClusterState, name: &str, volume: &Volume) -> Result<(), CatalogError> {
     let Some((_, service, reason)) = failed_stop(state, name, volume) else { return Ok(()) };
-    Err(CatalogError::new(format!("{name} may still be in use: {reason}")).next(format!("resource cleanup {service}")))
+    Err(CatalogError::of(ErrorKind::InUse, format!("{name} may still be in use: {reason}"))
+        .next(format!("resource cleanup {service}")))
 }
 
 /// Why a delete or a rollback must be undone, after the node that is the cause.

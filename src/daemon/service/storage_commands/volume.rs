@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::wait::{Waiter, has_reached};
+use super::wait::Waiter;
 use super::warnings::PlacementCheck;
 use super::{copies, unsupported};
 use crate::cluster::catalog::{
@@ -192,7 +192,8 @@ impl Run<'_> {
         let is_ext4 = before.catalog().volume(name)?.mount.as_ref().is_some_and(|mount| mount.fs == "ext4");
         let primary = catalog::holder(before, name).map(str::to_owned);
         let service = catalog::mount_service(name);
-        let Some(primary) = primary.filter(|node| is_ext4 && has_reached(before, node, &service, "start")) else {
+        let Some(primary) = primary.filter(|node| is_ext4 && catalog::has_reached(before, node, &service, "start"))
+        else {
             return Ok(());
         };
         match probe::file_system_support(&self.manager, &[&primary]).await.without_ext4_growth {

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::catalog::{self, CatalogError, MountState, Operation, OperationKind, Source, Stage, Volume};
+use crate::cluster::catalog::{
+    self, CatalogError, MountState, Operation, OperationKind, Source, Stage, Volume, enabled_services, has_reached,
+};
 use crate::cluster::effective;
 use crate::cluster::report::timeline::StorageKind;
 use crate::cluster::state::ClusterState;
-use crate::cluster::status::code;
 use crate::control::Response;
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::membership;
@@ -392,26 +393,4 @@ fn operation_progress(name: &str, operation: &Operation) -> Check {
         false => format!("allocating the disks of {name}"),
     };
     pending(activity, at(Stage::Planned), true)
-}
-
-/// The volume's own primitives that are meant to run, starting with the volume itself. Empty if the volume is disabled.
-fn enabled_services(state: &ClusterState, name: &str, volume: &Volume) -> Vec<String> {
-    let Some(configuration) = state.configuration().filter(|it| !it.options.stops_all) else { return Vec::new() };
-    let is_enabled = |id: &String| {
-        !effective::primitives(configuration, id).is_empty() && effective::disabled(configuration, id).is_none()
-    };
-    let Some(own) = catalog::volume_service(configuration, name).filter(is_enabled) else { return Vec::new() };
-    let mount = volume.mount.as_ref().map(|_| catalog::mount_service(name));
-    let address = volume.vip.as_ref().map(|_| catalog::address_service(name));
-    [own].into_iter().chain(mount.into_iter().chain(address).filter(is_enabled)).collect()
-}
-
-/// Whether the last action on a service on a node was a successful `operation`, or a probe that found its result.
-pub(super) fn has_reached(state: &ClusterState, node: &str, service: &str, operation: &str) -> bool {
-    let history = state.status.nodes.get(node).filter(|it| it.is_member).and_then(|status| status.history.get(service));
-    let last = history.and_then(|records| records.iter().rfind(|record| record.interval.is_zero()));
-    let found = if operation == "promote" { code::PROMOTED } else { code::OK };
-    last.is_some_and(|last| {
-        last.is_answered && [(operation, code::OK), ("monitor", found)].contains(&(last.operation.as_str(), last.code))
-    })
 }

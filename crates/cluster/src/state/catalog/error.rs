@@ -63,6 +63,13 @@ impl CatalogError {
         })
     }
 
+    /// The error for a snapshot that does not exist.
+    #[must_use]
+    pub fn no_snapshot(volume: &str, name: &str) -> Self {
+        Self::of(ErrorKind::NotFound, format!("the volume {volume} has no snapshot {name:?}"))
+            .next(format!("snapshot list {volume}"))
+    }
+
     /// The refusal of a change of the volume `name` while another command is changing it.
     pub(crate) fn busy(name: &str, command: &str) -> Self {
         let message = format!("{name} is busy with `shimai {command}`; try again when that has finished");

@@ -1,10 +1,12 @@
 //! The catalog's records in the cluster log, and how every member applies a change. [`crate::catalog`] decides the changes.
 
 mod error;
+mod requests;
 pub(crate) mod transaction;
 mod types;
 
 pub use error::{CatalogError, check_name};
+pub use requests::{Goal, RequestKey, RequestRecord};
 pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, SAFETY_LEVEL, can_apply};
 pub use types::{
     Catalog, DEFAULT_POOL, Disk, DiskId, Failure, JobKind, Mount, MountState, Operation, OperationKind, Pool, PoolKind,

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, DiskId, Pool, Tombstone, Volume};
+use super::{Catalog, DiskId, Pool, RequestRecord, Tombstone, Volume};
 use crate::state::log_command::LogCommand;
 use crate::state::storage::StorageEvent;
 use crate::state::voting::VotingChange;
@@ -76,6 +76,11 @@ pub(crate) struct Transaction {
     pub(crate) events: Vec<StorageEvent>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) voting: Option<VotingChange>,
+    /// The new and the changed records of requests.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) requests: Vec<RequestRecord>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) removed_requests: Vec<u64>,
     /// The level that every member needs from this transaction on, if that is above 1.
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) level: u32,
@@ -112,6 +117,13 @@ impl Transaction {
         catalog.recent.push_back(self.id);
         if catalog.recent.len() > RECENT_MAX {
             catalog.recent.pop_front();
+        }
+        catalog.requests.retain(|record| !self.removed_requests.contains(&record.id));
+        for record in self.requests {
+            match catalog.requests.iter_mut().find(|known| known.id == record.id) {
+                Some(known) => *known = record,
+                None => catalog.requests.push(record),
+            }
         }
         update(&mut catalog.pools, self.pools);
         update(&mut catalog.volumes, self.volumes);

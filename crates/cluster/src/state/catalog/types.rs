@@ -7,8 +7,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::CatalogError;
+use super::requests::{RequestKey, RequestRecord};
 use crate::state::Incarnation;
 use crate::status::Timestamp;
+use shimai_model::error_kind::ErrorKind;
 use shimai_model::names;
 
 /// The pool that every node has without any setup.
@@ -53,6 +55,9 @@ pub struct Catalog {
     /// The number of voters that the cluster keeps. `None` if there is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub voters_max: Option<usize>,
+    /// The running and the recent requests, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub requests: Vec<RequestRecord>,
 }
 
 /// A place where nodes allocate disks.
@@ -174,6 +179,12 @@ pub struct Volume {
     pub snapshots: BTreeMap<String, Snapshot>,
     /// The recurring jobs.
     pub schedules: BTreeMap<JobKind, Schedule>,
+    /// The labels that callers have set.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// The idempotency key of the request that created it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<RequestKey>,
 }
 
 /// The copy of a volume on one node.
@@ -400,6 +411,12 @@ pub struct Snapshot {
     pub was_frozen: bool,
     /// How long writes were paused, in microseconds.
     pub pause_micros: u64,
+    /// The labels that callers have set.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// The idempotency key of the request that created it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<RequestKey>,
 }
 
 /// Whether the instant of a [`Snapshot`] has been captured.
@@ -540,7 +557,7 @@ impl Catalog {
                 Some(nearest) => format!("there is no volume {name:?}; did you mean {nearest}?"),
                 None => format!("there is no volume {name:?}"),
             };
-            CatalogError::usage(message).next("volume list")
+            CatalogError::of(ErrorKind::NotFound, message).next("volume list")
         })
     }
 
@@ -570,6 +587,12 @@ impl Catalog {
         };
         let is_reader = |volume: &Volume| volume.operation.iter().flat_map(|it| it.nodes.values()).any(reads);
         self.volumes.iter().find(|(_, volume)| is_reader(volume)).map(|(name, _)| name.as_str())
+    }
+
+    /// The record of a running or recent request.
+    #[must_use]
+    pub fn request(&self, id: u64) -> Option<&RequestRecord> {
+        self.requests.iter().find(|record| record.id == id)
     }
 
     /// Whether the transaction with this id is among the recently applied ones.

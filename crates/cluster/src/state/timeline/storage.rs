@@ -75,6 +75,8 @@ pub enum StorageKind {
     SnapshotLost,
     /// The Primary continues without a copy whose disk or link is hung or slow.
     CopyLeftBehind,
+    /// A network client has asked for a change. The detail names the caller and the command.
+    Requested,
     /// An event that a later release reports.
     #[serde(other)]
     Unknown,
@@ -101,7 +103,7 @@ const fn kind_info(
 }
 
 #[rustfmt::skip]
-const KIND_INFO: [KindInfo; 30] = {
+const KIND_INFO: [KindInfo; 31] = {
     use {EventKind::{Failed, Started, Stopped}, StorageKind as S};
     [
         kind_info(S::DiskFailed, "disk-failed", Failed, "disk", "disk of {services} failed on {node}: {detail}"),
@@ -130,6 +132,7 @@ const KIND_INFO: [KindInfo; 30] = {
         kind_info(S::SnapshotFailed, "snapshot-failed", Failed, "snapshot", "snapshot of {services} failed: {detail}"),
         kind_info(S::SnapshotStored, "snapshot-stored", Stopped, "snapshot storage", "snapshot {detail} of {services} stored on {node}"),
         kind_info(S::SnapshotLost, "snapshot-lost", Failed, "snapshot storage", "snapshot {detail} of {services} lost on {node}"),
+        kind_info(S::Requested, "change-requested", Stopped, "request", "change of {services} requested on {node} by {detail}"),
         kind_info(S::RolledBack, "rolled-back", Stopped, "rollback", "volume {services} rolled back to snapshot {detail}"),
         kind_info(S::BackupFinished, "backup-finished", Stopped, "backup", "backup of {services} finished on {node}: {detail}"),
         kind_info(S::BackupFailed, "backup-failed", Failed, "backup", "backup of {services} failed on {node}: {detail}"),

@@ -1,0 +1,149 @@
+//! Decides when a recorded request has ended, from the cluster state alone.
+//!
+//! The client and the member that took the request may both be gone. Every transaction records the ends that its base
+//! state shows, and the leader commits one for that purpose if no other comes.
+
+use super::create::is_finished;
+use super::{
+    CatalogError, Edit, Goal, MountState, Operation, OperationKind, RequestRecord, Volume, address_service, holder,
+    is_asynchronous, is_filled, is_in_sync, mount_service, volume_service,
+};
+use crate::scheduler::effective;
+use crate::state::ClusterState;
+use crate::status::code;
+use shimai_model::error_kind::ErrorKind;
+
+/// The result of a request, or `None` while it runs.
+#[must_use]
+pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<Result<(), CatalogError>> {
+    if record.ended.is_some() {
+        return Some(record.error.clone().map_or(Ok(()), Err));
+    }
+    let (name, node) = (record.volume.as_deref()?, record.object.as_deref().unwrap_or_default());
+    let Some(volume) = state.catalog().volumes.get(name) else {
+        return match record.goal {
+            Goal::Committed => Some(Ok(())),
+            _ => failed(format!("the volume {name} was deleted in the meantime")),
+        };
+    };
+    if volume.operation.as_ref().is_some_and(|operation| Some(operation.id) == record.work) {
+        return None;
+    }
+    let is_reached = match &record.goal {
+        Goal::Saved | Goal::Committed => true,
+        Goal::Served => is_served(state, name, volume),
+        Goal::SnapshotReady => return snapshot_outcome(name, volume, record),
+        Goal::HostReady { .. } if volume.host(node).is_none() => {
+            return failed(format!("the copy of {name} on {node} was removed in the meantime"));
+        }
+        Goal::HostReady { replaces } => {
+            let is_ready = if is_asynchronous(state, name, node) { is_filled } else { is_in_sync };
+            (!volume.copies.contains_key(node) || is_ready(state, name, node))
+                && replaces.as_ref().is_none_or(|old| volume.host(old).is_none())
+        }
+        Goal::HostRemoved => volume.host(node).is_none(),
+        Goal::SiteServes if is_asynchronous(state, name, node) => {
+            return failed(format!("{name} was moved to another site in the meantime"));
+        }
+        Goal::SiteServes => {
+            holder(state, name).is_some_and(|primary| !is_asynchronous(state, name, primary))
+                && is_served(state, name, volume)
+        }
+        Goal::Evacuated { .. } => false,
+    };
+    is_reached.then_some(Ok(()))
+}
+
+fn failed(message: String) -> Option<Result<(), CatalogError>> {
+    Some(Err(CatalogError::of(ErrorKind::Failed, message)))
+}
+
+fn snapshot_outcome(volume: &str, stored: &Volume, record: &RequestRecord) -> Option<Result<(), CatalogError>> {
+    if let Some(snapshot) = stored.snapshots.values().find(|it| Some(it.id) == record.work) {
+        return is_finished(snapshot).then_some(Ok(()));
+    }
+    let name = record.object.as_deref().unwrap_or_default();
+    failed(match stored.failure.as_ref().filter(|it| Some(it.operation) == record.work) {
+        Some(failure) => failure.reason.clone(),
+        None => format!("the snapshot {volume}@{name} was removed before it was finished"),
+    })
+}
+
+/// A volume that an operator has disabled needs nothing more.
+fn is_served(state: &ClusterState, name: &str, volume: &Volume) -> bool {
+    let services = enabled_services(state, name, volume);
+    let Some((own, others)) = services.split_first() else { return true };
+    let has_work = volume.mount.as_ref().is_some_and(|mount| match mount.state {
+        MountState::Unformatted => true,
+        MountState::NeedsGrow => others.contains(&mount_service(name)),
+        MountState::Ready => false,
+    });
+    let serves = |node: &str| {
+        has_reached(state, node, own, "promote") && others.iter().all(|it| has_reached(state, node, it, "start"))
+    };
+    !has_work && !volume.needs_resize && holder(state, name).is_some_and(serves)
+}
+
+/// Whether [`end_requests`] has anything to do.
+#[must_use]
+pub fn has_requests_to_end(state: &ClusterState) -> bool {
+    state.catalog().requests.iter().any(|record| record.ended.is_none() && request_outcome(state, record).is_some())
+}
+
+/// Records the end of each request whose result the base state of the edit shows.
+pub fn end_requests(edit: &mut Edit<'_>) {
+    let state = edit.state;
+    for record in state.catalog().requests.iter().filter(|record| record.ended.is_none()) {
+        if let Some(result) = request_outcome(state, record) {
+            end_request(edit, record.id, result);
+        }
+    }
+}
+
+/// Records the result of a request, unless it has one.
+pub fn end_request(edit: &mut Edit<'_>, id: u64, result: Result<(), CatalogError>) {
+    if let Some(record) = edit.catalog.requests.iter_mut().find(|it| it.id == id && it.ended.is_none()) {
+        (record.ended, record.error) = (Some(edit.now), result.err());
+    }
+}
+
+/// The error of a command whose operation on the volume `name` was undone.
+#[must_use]
+pub fn undone(name: &str, kind: &OperationKind, reason: &str) -> CatalogError {
+    if *kind == OperationKind::Create {
+        return CatalogError::of(ErrorKind::Failed, format!("cannot create {name}: {reason}")).next("timeline");
+    }
+    let message = format!("`shimai {}` was undone, and {name} is unchanged: {reason}", kind.command());
+    CatalogError::of(ErrorKind::Failed, message).next(format!("volume show {name}"))
+}
+
+/// Fails the requests that wait for an operation which is being undone. The later state does not always show that.
+pub(super) fn record_undo(edit: &mut Edit<'_>, name: &str, operation: &Operation, reason: &str) {
+    for record in edit.catalog.requests.iter_mut().filter(|it| it.work == Some(operation.id) && it.ended.is_none()) {
+        (record.ended, record.error) = (Some(edit.now), Some(undone(name, &operation.kind, reason)));
+    }
+}
+
+/// The volume's own primitives that are meant to run, starting with the volume itself. Empty if the volume is disabled.
+#[must_use]
+pub fn enabled_services(state: &ClusterState, name: &str, volume: &Volume) -> Vec<String> {
+    let Some(configuration) = state.configuration().filter(|it| !it.options.stops_all) else { return Vec::new() };
+    let is_enabled = |id: &String| {
+        !effective::primitives(configuration, id).is_empty() && effective::disabled(configuration, id).is_none()
+    };
+    let Some(own) = volume_service(configuration, name).filter(is_enabled) else { return Vec::new() };
+    let mount = volume.mount.as_ref().map(|_| mount_service(name));
+    let address = volume.vip.as_ref().map(|_| address_service(name));
+    [own].into_iter().chain(mount.into_iter().chain(address).filter(is_enabled)).collect()
+}
+
+/// Whether the last action on a service on a node was a successful `operation`, or a probe that found its result.
+#[must_use]
+pub fn has_reached(state: &ClusterState, node: &str, service: &str, operation: &str) -> bool {
+    let history = state.status.nodes.get(node).filter(|it| it.is_member).and_then(|status| status.history.get(service));
+    let last = history.and_then(|records| records.iter().rfind(|record| record.interval.is_zero()));
+    let found = if operation == "promote" { code::PROMOTED } else { code::OK };
+    last.is_some_and(|last| {
+        last.is_answered && [(operation, code::OK), ("monitor", found)].contains(&(last.operation.as_str(), last.code))
+    })
+}

@@ -1,0 +1,79 @@
+//! The records of what callers have asked for. The API shows them as operations.
+
+use serde::{Deserialize, Serialize};
+
+use super::CatalogError;
+use crate::state::Incarnation;
+use crate::status::Timestamp;
+
+/// An idempotency key, and the request that it belongs to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RequestKey {
+    /// The key that the caller has chosen.
+    pub text: String,
+    /// A digest of the request. The request itself can contain a secret.
+    pub digest: String,
+}
+
+/// One request for a change, while it runs and for some time afterwards.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RequestRecord {
+    /// The record's random id.
+    pub id: u64,
+    /// The command, such as `volume create`.
+    pub command: String,
+    /// The volume that it concerns.
+    pub volume: Option<String>,
+    /// The pool, node, snapshot or job that it concerns.
+    pub object: Option<String>,
+    /// The user who asked for it.
+    pub caller: String,
+    /// The idempotency key, unless a new volume or snapshot has it.
+    pub key: Option<RequestKey>,
+    /// The id of the volume's operation, or of the snapshot, that the request waits for.
+    pub work: Option<u64>,
+    /// What ends the request.
+    pub goal: Goal,
+    /// When the request was committed.
+    pub started: Timestamp,
+    /// When its end was recorded.
+    pub ended: Option<Timestamp>,
+    /// Why it has failed.
+    pub error: Option<CatalogError>,
+}
+
+/// The condition under which a request has succeeded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Goal {
+    /// The transaction of the request is all that it needs.
+    #[default]
+    Saved,
+    /// The volume's operation is committed.
+    Committed,
+    /// The operation is committed, and the volume is served with its size, its file system and its address.
+    Served,
+    /// All parts of the snapshot are ready.
+    SnapshotReady,
+    /// The new host is filled.
+    HostReady {
+        /// The host that must then be gone.
+        replaces: Option<String>,
+    },
+    /// The host is gone.
+    HostRemoved,
+    /// The Primary is in the site of the host.
+    SiteServes,
+    /// The daemon that moves the node's copies has recorded the end.
+    Evacuated {
+        /// The member that moves them.
+        runner: String,
+        /// The incarnation of its daemon.
+        incarnation: Incarnation,
+    },
+}
