@@ -1,5 +1,5 @@
-//! `map`: attaches a remote volume as `/dev/nbdN`, and keeps the device working through moves and failovers. No data
-//! passes through this process.
+//! `map`: attaches a remote volume as `/dev/nbdN`, and keeps the device working through moves and failovers. Data
+//! passes through this process only with TLS.
 //!
 //! ```text
 //!   open the export ─▶ offer the socket to the kernel repeatedly ─▶ the connection closes ─▶ open the export …
@@ -13,6 +13,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, Instant};
@@ -42,7 +43,7 @@ const SECONDS_MAX: u64 = 86_400;
 /// Options of `map`.
 #[derive(Clone, Debug, Args)]
 pub struct Map {
-    /// URI of the volume, with an address that follows the Primary
+    /// URI of the volume, with an address that follows the Primary; for TLS, the nbds:// URI that `shimai volume export` prints
     #[arg(value_name = "nbd://HOST:PORT/EXPORT")]
     uri: String,
     /// The device to create or take over; `nbd-client -d` removes it
@@ -96,7 +97,7 @@ pub(super) fn map(options: &Map) -> anyhow::Result<u8> {
 
 fn address(options: &Map, boot: &str) -> anyhow::Result<ExportAddress> {
     let ExportAddress { server: endpoint, export } = options.uri.parse()?;
-    ensure!(matches!(endpoint, ServerAddress::Tcp(..)), "for a volume of this node, use `shimai attach-device`");
+    ensure!(!matches!(endpoint, ServerAddress::Unix(_)), "for a volume of this node, use `shimai attach-device`");
     let suffix = Suffix { writes_through: !options.writeback, client: Some(format!("{boot}-{}", options.device)) };
     Ok(ExportAddress { server: endpoint, export: format!("{export}{suffix}") })
 }
@@ -166,14 +167,17 @@ fn reconnect_if_needed(
 }
 
 fn open(address: &ExportAddress, device: &NbdDevice, bytes_min: u64) -> anyhow::Result<NbdConnection> {
-    let opened = Connection::open_for_kernel(address)?;
+    let opened = Connection::open_for_kernel(address, &|socket| configure(socket, device))?;
     ensure!(opened.bytes >= bytes_min, "the export has {} bytes, but the device has {bytes_min}", opened.bytes);
+    Ok(opened)
+}
+
+fn configure(socket: &TcpStream, device: &NbdDevice) -> anyhow::Result<()> {
     let options =
         StreamOptions { user_timeout: Some(device.io_timeout), keepalive: Some(KEEPALIVE), ..StreamOptions::default() };
-    tcp::configure(&opened.socket, &options)?;
+    tcp::configure(socket, &options)?;
     // Discard unsent data when the driver closes the socket, so that it cannot arrive later.
-    setsockopt(&opened.socket, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 }).context("SO_LINGER")?;
-    Ok(opened)
+    setsockopt(socket, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 }).context("SO_LINGER")
 }
 
 /// True if either end has shut the connection down. Does not read, because incoming data belongs to the kernel.

@@ -1,5 +1,7 @@
 //! An NBD client connection, which drives the protocol state machine over a non-blocking socket.
 
+pub(super) mod tls;
+
 use std::io::ErrorKind;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -31,6 +33,8 @@ const RECEIVE_AFTER_LARGE_BYTES: usize = 4 << 10;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of the first connection attempt. It doubles with each retry.
 const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+/// The length of the flags with which a client's negotiation begins.
+const CLIENT_FLAGS_BYTES: usize = 4;
 /// The default NBD port.
 const PORT: u16 = 10809;
 
@@ -47,19 +51,32 @@ pub(super) enum ServerAddress {
     Unix(PathBuf),
     /// Host and port.
     Tcp(String, u16),
+    /// Host, port, and the directory with the client's certificates.
+    Tls(String, u16, PathBuf),
 }
+
+/// Sets the options of a TCP connection before the negotiation.
+type Configure<'a> = &'a dyn Fn(&TcpStream) -> anyhow::Result<()>;
 
 impl FromStr for ExportAddress {
     type Err = anyhow::Error;
 
-    /// Parses `nbd://HOST[:PORT]/EXPORT` or `nbd+unix:///EXPORT?socket=PATH`.
+    /// Parses `nbd://HOST[:PORT]/EXPORT`, `nbds://HOST[:PORT]/EXPORT?tls-certificates=DIR` or `nbd+unix:///EXPORT?socket=PATH`.
     fn from_str(text: &str) -> anyhow::Result<Self> {
         if let Some(rest) = text.strip_prefix("nbd+unix://") {
             let (export, socket) = rest.split_once("?socket=").context("expected nbd+unix:///EXPORT?socket=PATH")?;
             let export = unescaped(export.strip_prefix('/').unwrap_or(export))?;
             return Ok(Self { server: ServerAddress::Unix(unescaped(socket)?.into()), export });
         }
-        let Some(rest) = text.strip_prefix("nbd://") else { bail!("invalid NBD address {text:?}") };
+        let (rest, certificates) = match text.split_once("://") {
+            Some(("nbd", rest)) => (rest, None),
+            Some(("nbds", rest)) => {
+                let parts = rest.split_once("?tls-certificates=");
+                let (rest, directory) = parts.context("expected nbds://HOST:PORT/EXPORT?tls-certificates=DIR")?;
+                (rest, Some(unescaped(directory)?))
+            }
+            _ => bail!("invalid NBD address {text:?}"),
+        };
         let (server, export) = rest.split_once('/').unwrap_or((rest, ""));
         let (host, port) = match server.rsplit_once(':') {
             Some((host, port)) if !port.ends_with(']') => {
@@ -68,7 +85,11 @@ impl FromStr for ExportAddress {
             _ => (server, PORT),
         };
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        Ok(Self { server: ServerAddress::Tcp(host, port), export: unescaped(export)? })
+        let server = match certificates {
+            Some(directory) => ServerAddress::Tls(host, port, directory.into()),
+            None => ServerAddress::Tcp(host, port),
+        };
+        Ok(Self { server, export: unescaped(export)? })
     }
 }
 
@@ -102,30 +123,37 @@ impl Connection {
 
     /// Opens an export, with the given `timeout`.
     pub(super) fn open_with_timeout(address: &ExportAddress, timeout: Duration) -> anyhow::Result<Self> {
-        Self::negotiate(address, Replies::Structured(None), timeout)
+        Self::negotiate(address, Replies::Structured(None), timeout, &|_| Ok(()))
     }
 
     /// Opens an export, and negotiates the metadata `context` for block status queries.
     pub(super) fn open_with_context(address: &ExportAddress, context: &str) -> anyhow::Result<Self> {
-        Self::negotiate(address, Replies::Structured(Some(context)), OPEN_TIMEOUT)
+        Self::negotiate(address, Replies::Structured(Some(context)), OPEN_TIMEOUT, &|_| Ok(()))
     }
 
     /// Opens an export for the kernel's driver.
-    pub(super) fn open_for_kernel(address: &ExportAddress) -> anyhow::Result<NbdConnection> {
-        let Self { socket, bytes, flags, .. } = Self::negotiate(address, Replies::Simple, OPEN_TIMEOUT)?;
+    pub(super) fn open_for_kernel(address: &ExportAddress, configure: Configure<'_>) -> anyhow::Result<NbdConnection> {
+        let Self { socket, bytes, flags, .. } = Self::negotiate(address, Replies::Simple, OPEN_TIMEOUT, configure)?;
         Ok(NbdConnection { socket, bytes, flags })
     }
 
-    fn negotiate(address: &ExportAddress, replies: Replies<'_>, timeout: Duration) -> anyhow::Result<Self> {
+    fn negotiate(address: &ExportAddress, replies: Replies<'_>, timeout: Duration, configure: Configure<'_>) -> anyhow::Result<Self> {
         if address.export.len() > STRING_BYTES_MAX {
             bail!(NameError::TooLong(address.export.len()));
         }
         let deadline = Instant::now() + timeout;
+        let (mut client, mut greeting) = Client::asking_for(&address.export, replies);
+        let connect = |host: &str, port: u16| connect_tcp(host, port, timeout).and_then(|it| configure(&it).map(|()| it));
         let socket = match &address.server {
             ServerAddress::Unix(path) => unix::connect(path)?,
-            ServerAddress::Tcp(host, port) => connect_tcp(host, *port, timeout)?.into(),
+            ServerAddress::Tcp(host, port) => connect(host, *port)?.into(),
+            ServerAddress::Tls(host, port, directory) => {
+                let (config, flags) = (tls::read_config(directory)?, greeting.split_to(CLIENT_FLAGS_BYTES));
+                let (socket, received) = tls::start(connect(host, *port)?, host, config, &flags, timeout)?;
+                client.push(received);
+                socket
+            }
         };
-        let (client, greeting) = Client::asking_for(&address.export, replies);
         let buffer = vec![0; RECEIVE_BYTES].into_boxed_slice();
         let mut connection = Self {
             socket,
@@ -277,7 +305,9 @@ mod tests {
         assert_eq!("nbd+unix:///data?socket=/run/x.nbd".parse::<ExportAddress>().unwrap(), unix);
         let odd = ExportAddress { server: ServerAddress::Unix("/tmp/a b%".into()), export: "ü".into() };
         assert_eq!("nbd+unix:///%C3%BC?socket=/tmp/a%20b%25".parse::<ExportAddress>().unwrap(), odd);
-        for bad in ["http://x", "nbd://x/%2", "nbd://x/%zz", "nbd://x/%FF"] {
+        let tls = ExportAddress { server: ServerAddress::Tls("vip".into(), 7, "/a b".into()), export: "data/id=1".into() };
+        assert_eq!("nbds://vip:7/data/id=1?tls-certificates=/a%20b".parse::<ExportAddress>().unwrap(), tls);
+        for bad in ["http://x", "nbds://x/data", "nbd://x/%2", "nbd://x/%zz", "nbd://x/%FF"] {
             assert!(bad.parse::<ExportAddress>().is_err(), "{bad}");
         }
     }
