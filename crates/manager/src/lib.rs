@@ -47,6 +47,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
+pub use identity::exports as export_tls;
 pub use admin::{AdminError, Progress};
 use agents::AgentHost;
 pub use agents::device::Device;

@@ -20,7 +20,11 @@ pub(crate) struct Authority {
 impl Authority {
     /// Creates the certificate authority of a new cluster.
     pub(crate) fn create(cluster: &str) -> Result<Self, IdentityError> {
-        let mut parameters = non_expiring_params(&format!("shimai cluster {cluster}"));
+        Self::with_subject(&format!("shimai cluster {cluster}"))
+    }
+
+    pub(super) fn with_subject(subject: &str) -> Result<Self, IdentityError> {
+        let mut parameters = non_expiring_params(subject);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let key = KeyPair::generate().map_err(IdentityError::Request)?;
@@ -56,13 +60,24 @@ impl Authority {
     pub(crate) fn sign(&self, name: &str, request: &str) -> Result<String, IdentityError> {
         check_name(name)?;
         let request = CertificateSigningRequestParams::from_pem(request).map_err(IdentityError::Request)?;
-        let mut parameters = non_expiring_params(name);
-        let names = CertificateParams::new([name.to_owned(), ANY_MEMBER.to_owned()]).map_err(IdentityError::Request)?;
+        let purposes = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        Ok(self.issue(name, vec![name.to_owned(), ANY_MEMBER.to_owned()], purposes, &request.public_key)?.pem())
+    }
+
+    /// Issues a certificate that is valid for the DNS names and addresses in `hosts`.
+    pub(super) fn issue(
+        &self,
+        subject: &str,
+        hosts: Vec<String>,
+        purposes: Vec<ExtendedKeyUsagePurpose>,
+        key: &impl PublicKeyData,
+    ) -> Result<rcgen::Certificate, IdentityError> {
+        let mut parameters = non_expiring_params(subject);
+        let names = CertificateParams::new(hosts).map_err(IdentityError::Request)?;
         parameters.subject_alt_names = names.subject_alt_names;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let certificate = parameters.signed_by(&request.public_key, &self.issuer).map_err(IdentityError::Request)?;
-        Ok(certificate.pem())
+        parameters.extended_key_usages = purposes;
+        parameters.signed_by(key, &self.issuer).map_err(IdentityError::Request)
     }
 }
 

@@ -8,6 +8,7 @@
 //! risk, since a full member can change the member list anyway. An arbiter does not get the key.
 
 mod certificate;
+pub mod exports;
 mod tls;
 
 use std::io;

@@ -34,7 +34,7 @@ impl TimeProvider for FixedTime {
 /// The cryptography provider for TLS. It prefers AES-128, because the links of volumes use it for every write, and
 /// AES-256 has 14 rounds instead of 10.
 #[expect(deprecated, reason = "no post-quantum key exchange; no secret here is of use in ten years")]
-fn provider() -> CryptoProvider {
+pub(super) fn provider() -> CryptoProvider {
     let mut provider = ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider
