@@ -55,6 +55,7 @@ pub use disk::snapshot_store::SnapshotHeader;
 pub use handle::{EngineError, ReplyCallback, ResourceHandle};
 pub use manager_events::ManagerEvent;
 pub use nbd::access::{AllowedClient, AllowedClientError, NbdTls};
+pub(crate) use nbd::export_connections::{AccessList, ClientAccess};
 pub(crate) use nbd::registry::{ClientChange, ClientIdentity, ClientRegistry, ExportRules};
 pub use nbd::server::{errno, request_kind};
 pub(crate) use nbd::snapshot_reader::SnapshotExport;
@@ -64,6 +65,7 @@ pub(crate) use resource::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest
 pub(crate) use resync_hook::{ResyncEvent, ResyncHook};
 pub use resync_order::ResyncOrder;
 pub use specification::{BackingPaths, LinkTls, NbdLimits, NbdListen, PeerAddresses, ResourceSpec, UndoSpec};
+pub(crate) use tls_session::fingerprint;
 pub(crate) use ublk::{UblkAttachment, UblkMessage};
 
 // The names that release 0.1.0 used.

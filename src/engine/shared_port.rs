@@ -1,4 +1,4 @@
-//! One TCP port that serves every resource by export name.
+//! One TCP port that serves every resource by export name: that of `--nbd-shared-listen`, or the export port.
 //!
 //! A task on the control threads negotiates with each client, and asks the resources about their exports as it goes.
 //! When the client opens an export, the socket moves to that resource's thread with its TLS session and the options
@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 
 use super::handle::{Control, EngineError, ResourceMailbox};
-use super::nbd::access::NbdTls;
+use super::nbd::access::{NbdTls, Origin, not_exported};
 use super::nbd::client::NEGOTIATION_TIMEOUT;
 use super::nbd::server::RESERVED_PERCENT;
 use crate::io::descriptor_limit::percent_in_use;
@@ -49,19 +49,20 @@ pub(crate) struct ExportSource {
     pub(super) mailbox: ResourceMailbox,
 }
 
-/// Lists the resources that are up.
-pub(crate) type Sources = Arc<dyn Fn() -> Vec<ExportSource> + Send + Sync>;
+/// Lists the running resources that a client with this certificate may ask about.
+pub(crate) type Sources = Arc<dyn Fn(Option<&CertificateDer<'static>>) -> Vec<ExportSource> + Send + Sync>;
 
 /// A message to a resource's thread.
 pub(super) enum SharedPortMessage {
     /// Describe the export of that name, or all exports, as a client with this certificate sees them.
-    Describe { name: Option<String>, certificate: Option<CertificateDer<'static>>, reply: oneshot::Sender<Vec<Export>> },
+    Describe { name: Option<String>, origin: Origin, certificate: Option<CertificateDer<'static>>, reply: oneshot::Sender<Vec<Export>> },
     /// Serve this client from here on.
     Client { socket: OwnedFd, negotiated: Box<Negotiated> },
 }
 
 /// What a resource needs to continue a negotiation.
 pub(super) struct Negotiated {
+    pub(super) origin: Origin,
     pub(super) tls: Option<ServerConnection>,
     /// The client's flags and the options that affect the session. They have been answered.
     pub(super) replayed: Bytes,
@@ -73,6 +74,7 @@ pub(super) struct Negotiated {
 #[derive(Debug)]
 pub(crate) struct SharedPort {
     listener: TcpListener,
+    origin: Origin,
     /// With the port that the kernel chose, if 0 was asked for.
     pub(crate) address: SocketAddr,
 }
@@ -85,10 +87,15 @@ impl SharedPort {
         let address = tcp::local_address(&socket)?;
         let listener = TcpListener::from_std(socket.into())
             .map_err(|source| EngineError::System { action: "listen on --nbd-shared-listen", source })?;
-        Ok(Self { listener, address })
+        Ok(Self { listener, origin: Origin::Network, address })
     }
 
-    /// Accepts clients until the daemon ends.
+    /// Like [`Self::open`], for a port on which a client opens only the volumes that are exported to its certificate.
+    pub(crate) fn open_for_exports(address: SocketAddr) -> Result<Self, EngineError> {
+        Ok(Self { origin: Origin::ExportPort, ..Self::open(address)? })
+    }
+
+    /// Accepts clients until the future is dropped.
     pub(crate) async fn serve(self, tls: Option<NbdTls>, sources: Sources) {
         let mut negotiating: VecDeque<JoinHandle<()>> = VecDeque::new();
         loop {
@@ -106,7 +113,7 @@ impl SharedPort {
                 let Some(oldest) = negotiating.pop_front() else { continue };
                 oldest.abort();
             }
-            let client = timeout(NEGOTIATION_TIMEOUT, negotiate(stream, tls.clone(), Arc::clone(&sources)));
+            let client = timeout(NEGOTIATION_TIMEOUT, negotiate(stream, self.origin, tls.clone(), Arc::clone(&sources)));
             negotiating.push_back(spawn(async move {
                 if let Err(error) = client.await.unwrap_or_else(|late| Err(late.into())) {
                     tracing::debug!(%from, %error, "a client of the shared NBD port opened no export");
@@ -117,11 +124,12 @@ impl SharedPort {
 }
 
 /// Negotiates with one client and hands it to its resource.
-async fn negotiate(mut stream: TcpStream, tls: Option<NbdTls>, sources: Sources) -> io::Result<()> {
+async fn negotiate(mut stream: TcpStream, origin: Origin, tls: Option<NbdTls>, sources: Sources) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let session = Session::with_tls(Limits::default(), NbdTls::offer(tls.as_ref()));
     let mut negotiation = SharedNegotiation {
         session,
+        origin,
         sources,
         certificate: None,
         flags: [0; CLIENT_FLAGS_BYTES],
@@ -154,6 +162,7 @@ enum NegotiationEnd {
 
 struct SharedNegotiation {
     session: Session,
+    origin: Origin,
     sources: Sources,
     certificate: Option<CertificateDer<'static>>,
     flags: [u8; CLIENT_FLAGS_BYTES],
@@ -188,8 +197,8 @@ impl SharedNegotiation {
 
             let name = export_name(kind, &option[OptionHeader::BYTES..]);
             let mut sources = match name {
-                Some(name) => owner((self.sources)(), name).into_iter().collect(),
-                None if kind == OptionKind::LIST => (self.sources)(),
+                Some(name) => owner((self.sources)(self.certificate.as_ref()), name).into_iter().collect(),
+                None if kind == OptionKind::LIST => (self.sources)(self.certificate.as_ref()),
                 None => Vec::new(),
             };
             let described = self.describe(&sources, name).await;
@@ -233,7 +242,7 @@ impl SharedNegotiation {
             let (name, certificate) = (name.map(str::to_owned), self.certificate.clone());
             source
                 .mailbox
-                .try_send(Control::SharedPort(SharedPortMessage::Describe { name, certificate, reply }))
+                .try_send(Control::SharedPort(SharedPortMessage::Describe { name, origin: self.origin, certificate, reply }))
                 .ok()?;
             Some(replayed)
         };
@@ -244,6 +253,9 @@ impl SharedNegotiation {
             if let Ok(Ok(found)) = timeout_at(deadline, replayed).await {
                 exports.extend(found);
             }
+        }
+        if self.origin == Origin::ExportPort && sources.is_empty() {
+            exports.extend(name.map(not_exported));
         }
         DescribedExports(exports)
     }
@@ -260,7 +272,7 @@ impl SharedNegotiation {
         stream.set_nonblocking(false)?;
         let replayed =
             self.flags.into_iter().chain(self.options_to_replay.into_iter().flat_map(|(_, option)| option)).collect();
-        let negotiated = Box::new(Negotiated { tls, replayed, unprocessed: unprocessed.into() });
+        let negotiated = Box::new(Negotiated { origin: self.origin, tls, replayed, unprocessed: unprocessed.into() });
         let client = SharedPortMessage::Client { socket: stream.into(), negotiated };
         source.mailbox.try_send(Control::SharedPort(client)).map_err(io::Error::other)
     }

@@ -14,6 +14,7 @@ use rustls::Connection;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
+use sha2::{Digest, Sha256};
 
 use super::outbox::Outbox;
 use crate::io::buffer::{BufferPool, CHUNK_BYTES};
@@ -44,6 +45,11 @@ pub(super) struct TlsSession {
 /// Whether a certificate, which a handshake has verified, is valid for this name.
 pub(super) fn is_valid_for(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
     ParsedCertificate::try_from(certificate).and_then(|parsed| verify_server_name(&parsed, name)).is_ok()
+}
+
+/// The SHA-256 of a certificate in hexadecimal, by which the cluster log identifies members and clients.
+pub(crate) fn fingerprint(certificate: &CertificateDer<'_>) -> String {
+    Sha256::digest(&certificate[..]).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 impl TlsSession {

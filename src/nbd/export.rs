@@ -67,6 +67,11 @@ pub trait ExportLookup {
 
     /// The export of that name; the empty name asks for the default export, if there is one.
     fn find(&self, name: &str) -> Option<Export>;
+
+    /// Like [`Self::find`], for a client that may have given its name with the suffix `/client=NAME`.
+    fn find_for_client(&self, name: &str, _client: Option<&str>) -> Option<Export> {
+        self.find(name)
+    }
 }
 
 #[cfg(test)]

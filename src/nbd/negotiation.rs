@@ -379,7 +379,8 @@ impl Negotiation {
 }
 
 fn find(exports: &dyn ExportLookup, name: &str) -> Option<Export> {
-    exports.find(Suffix::split(name).0)
+    let (name, suffix) = Suffix::split(name);
+    exports.find_for_client(name, suffix.client.as_deref())
 }
 
 fn on_abort(out: &mut Vec<Output>) -> Step {

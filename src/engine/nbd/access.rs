@@ -11,8 +11,9 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::sync::watch;
 
 use super::client::OpenExport;
+use super::export_connections::ClientAccess;
 use super::exports::{Exports, is_device_name};
-use crate::engine::tls_session::is_valid_for;
+use crate::engine::tls_session::{fingerprint, is_valid_for};
 use crate::nbd::terms::EXCLUSIVE;
 use crate::nbd::{Export, ExportLookup, Tls};
 
@@ -69,11 +70,28 @@ impl FromStr for AllowedClient {
 pub(in crate::engine) enum Origin {
     /// TCP or vsock.
     Network,
+    /// The export port, where the catalog decides about access instead of the daemon's options.
+    ExportPort,
     /// The unix socket, with the client's process id if that is known.
     Local(Option<u32>),
 }
 
 impl Origin {
+    /// Why a client from here must not write to a volume: a note for the export's description, and the error for a write.
+    pub(super) fn write_protection(self, exports: &Exports<'_>, volume: usize) -> Option<(&'static str, &'static str)> {
+        match self {
+            Self::Network | Self::ExportPort if exports.is_mounted(volume) => Some((
+                "read-only because the cluster mounts it",
+                "the cluster mounts the volume, so it is read-only for network clients",
+            )),
+            Self::Network if exports.registry.is_reserved() => Some((
+                "read-only because it is exported or attached",
+                "the volume is exported or attached, so it is read-only for other network clients",
+            )),
+            _ => None,
+        }
+    }
+
     /// Whether the client of this export serves a local block device: the daemon for the kernel's NBD driver, or nbdfuse.
     pub(super) fn is_device(self, export: &str) -> bool {
         matches!(self, Self::Local(process) if process == Some(std::process::id()) || is_device_name(export))
@@ -94,6 +112,9 @@ impl ExportLookup for FilteredExports<'_> {
     }
 
     fn find(&self, name: &str) -> Option<Export> {
+        if self.origin == Origin::ExportPort && self.access_to(name).is_none() {
+            return Some(not_exported(name));
+        }
         let mut export = self.exports.find(name)?;
         if let Some(OpenExport::Volume(volume)) = self.exports.resolve(name) {
             if self.origin == Origin::Network && name.ends_with(EXCLUSIVE) {
@@ -101,20 +122,65 @@ impl ExportLookup for FilteredExports<'_> {
             }
             self.apply_cluster_rules(&mut export, volume);
         }
-        if !self.may_open(&export) {
+        if self.origin == Origin::ExportPort {
+            let access = self.access_to(name)?;
+            export.read_only |= access.is_read_only;
+            export.multi_conn = export.read_only || access.is_shared;
+        } else if !self.may_open(&export) {
             export.refusal =
                 Some(format!("no name in your certificate is permitted by --nbd-allow for {}", export.name));
         }
         Some(export)
     }
+
+    fn find_for_client(&self, name: &str, client: Option<&str>) -> Option<Export> {
+        let mut export = self.find(name)?;
+        if self.origin == Origin::ExportPort
+            && !export.read_only
+            && export.refusal.is_none()
+            && let Some(host) = self.exports.registry.blocking_host(&fingerprint(self.certificate?), client)
+        {
+            let name = &self.exports.settings.name;
+            export.refusal = Some(format!(
+                "{name} is already open for writing from {host}; stop that client, or export the volume with --shared"
+            ));
+        }
+        Some(export)
+    }
+}
+
+/// The refusal of a name on the export port. It does not show whether such a volume exists.
+pub(in crate::engine) fn not_exported(name: &str) -> Export {
+    Export {
+        name: name.to_owned(),
+        description: String::new(),
+        bytes: 0,
+        read_only: true,
+        block_bytes_min: 1,
+        rotational: false,
+        may_trim: false,
+        may_write_zeroes: false,
+        multi_conn: false,
+        contexts: Vec::new(),
+        refusal: Some(format!(
+            "\"{name}\" is not exported to this certificate, or not running on this node; run `shimai volume show` on a member"
+        )),
+    }
 }
 
 impl FilteredExports<'_> {
+    /// What the catalog allows this client on the export port. An export covers the live volume, and none of its snapshots.
+    fn access_to(&self, name: &str) -> Option<ClientAccess> {
+        let is_volume = matches!(self.exports.resolve(name), Some(OpenExport::Volume(_)));
+        let certificate = self.certificate.filter(|_| is_volume && !is_device_name(name) && !name.ends_with(EXCLUSIVE))?;
+        self.exports.registry.rules().clients.remove(&fingerprint(certificate))
+    }
+
     fn apply_cluster_rules(&self, export: &mut Export, volume: usize) {
         let name = &self.exports.settings.name;
-        if self.origin == Origin::Network && self.exports.is_mounted(volume) {
+        if let Some((note, _)) = self.origin.write_protection(self.exports, volume) {
             export.read_only = true;
-            export.description = format!("{}, read-only because the cluster mounts it", export.description);
+            export.description = format!("{}, {note}", export.description);
         }
         if let Some(command) =
             self.exports.registry.rules().pending_command.filter(|_| !self.origin.is_device(&export.name))
@@ -124,6 +190,9 @@ impl FilteredExports<'_> {
     }
 
     fn may_open(&self, export: &Export) -> bool {
+        if self.origin == Origin::ExportPort {
+            return self.access_to(&export.name).is_some();
+        }
         let settings = self.exports.settings;
         let volume = self.exports.resolve(&export.name).map(|open| match open {
             OpenExport::Volume(volume) | OpenExport::Undo(volume) | OpenExport::Image(volume) => volume,

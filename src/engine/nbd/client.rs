@@ -15,6 +15,7 @@ use nix::sys::socket::{getsockopt, sockopt};
 use rustls::ServerConnection;
 
 use super::access::{FilteredExports, NbdTls, Origin};
+use super::export_connections::ExportConnection;
 use super::exports::{Exports, GROWABLE};
 use super::registry::{ClientIdentity, ClientRegistry};
 use crate::engine::framing::Framing;
@@ -23,7 +24,7 @@ use crate::engine::shared_port::Negotiated;
 use crate::engine::specification::NbdLimits;
 use crate::engine::stream::{ReceiveEnd, Stream};
 use crate::engine::tag::Tag;
-use crate::engine::tls_session::TlsSession;
+use crate::engine::tls_session::{TlsSession, fingerprint};
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::Ring;
@@ -31,6 +32,7 @@ use crate::model::ids::RequestId;
 use crate::model::text::single_line;
 use crate::model::time::{Instant, earlier};
 use crate::model::units::SECTOR_BYTES;
+use crate::nbd::Export;
 use crate::nbd::session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls};
 use crate::nbd::terms::{EXCLUSIVE, Headers};
 use crate::nbd::wire::NbdErrno;
@@ -63,6 +65,8 @@ pub(in crate::engine) struct NbdClient {
     /// The client's host, if it connected over TCP or vsock.
     pub(in crate::engine) host: Option<String>,
     origin: Origin,
+    /// The fingerprint of the certificate of a client on the export port.
+    pub(super) fingerprint: Option<String>,
     /// Whether the client is registered as a local block device.
     is_device: bool,
     /// Whether the client has ended the connection by itself, and is not expected to reconnect.
@@ -118,6 +122,7 @@ impl NbdClient {
             id,
             host,
             origin,
+            fingerprint: None,
             is_device: false,
             has_left: false,
             stream: Stream::new(socket, Inbox::small(pool, Framing::Opaque)),
@@ -152,11 +157,14 @@ impl NbdClient {
 
     /// Continues a negotiation that the shared port began. The options answered there are replayed without a reply.
     pub(in crate::engine) fn resume(&mut self, negotiated: Negotiated, limits: &NbdLimits, exports: &Exports<'_>) {
-        let Negotiated { tls, replayed: answered, unprocessed: unanswered } = negotiated;
+        let Negotiated { origin, tls, replayed: answered, unprocessed: unanswered } = negotiated;
+        self.origin = origin;
         if let Some(connection) = tls {
             self.session = Session::with_tls(session_limits(limits), Tls::Started);
             self.stream.start_tls(connection.into());
         }
+        let certificate = self.stream.tls_session().and_then(TlsSession::certificate);
+        self.fingerprint = certificate.filter(|_| origin == Origin::ExportPort).map(fingerprint);
         self.session.push(answered);
         self.is_stalled = true;
         self.step(exports, &mut Vec::new());
@@ -198,7 +206,7 @@ impl NbdClient {
             // The client may have closed only its sending side, and still expect replies. If not, a send will fail.
             Err(ReceiveEnd::Closed) => {
                 // A client gives a name because it reconnects, and a proxy may have closed its connection.
-                self.has_left |= !self.is_closing && self.name().is_none();
+                self.has_left |= !self.is_closing && self.name().is_none() && self.origin != Origin::ExportPort;
                 self.is_closing = true;
             }
             Err(error @ ReceiveEnd::Tls(_)) => self.close_for(&error.to_string()),
@@ -234,18 +242,24 @@ impl NbdClient {
     }
 
     /// Registers a client that has just opened `export`, if that is a volume. Returns whether it excludes all other clients.
-    pub(super) fn register(&mut self, export: &str, registry: &ClientRegistry) -> bool {
+    pub(super) fn register(&mut self, export: &Export, registry: &ClientRegistry) -> bool {
         if !matches!(self.open, Some(OpenExport::Volume(_))) {
             return false;
         }
-        self.is_device = self.origin.is_device(export);
+        self.is_device = self.origin.is_device(&export.name);
         if self.is_device {
             registry.count_device(1);
             return false;
         }
-        let name = self.name().map(|name| single_line(name).chars().take(NAME_CHARACTERS_MAX).collect());
+        let name = match self.fingerprint.clone() {
+            Some(fingerprint) => {
+                let (name, host) = (self.name().map(str::to_owned), self.host.clone().unwrap_or_default());
+                registry.on_export_opened(self.id, ExportConnection { fingerprint, name, host, is_writer: !export.read_only })
+            }
+            None => self.name().map(|name| single_line(name).chars().take(NAME_CHARACTERS_MAX).collect()),
+        };
         let process = if let Origin::Local(process) = self.origin { process } else { None };
-        let is_exclusive = export.ends_with(EXCLUSIVE);
+        let is_exclusive = export.name.ends_with(EXCLUSIVE);
         registry.on_opened(self.id, ClientIdentity { name, host: self.host.clone(), process }, is_exclusive);
         is_exclusive
     }
@@ -263,11 +277,21 @@ impl NbdClient {
         self.has_left && self.session.in_flight() == 0
     }
 
-    /// Whether a command writes over the network to a volume that the cluster has mounted since the client opened it.
-    pub(super) fn writes_below_mount(&self, command: &CommandKind, exports: &Exports<'_>) -> bool {
-        self.origin == Origin::Network
-            && matches!(command, CommandKind::Write { .. } | CommandKind::Trim { .. } | CommandKind::WriteZeroes { .. })
-            && matches!(self.open, Some(OpenExport::Volume(volume)) if exports.is_mounted(volume))
+    /// The error for a write over the network to a volume that has got another writer since the client opened it.
+    pub(super) fn write_refusal(&self, command: &CommandKind, exports: &Exports<'_>) -> Option<&'static str> {
+        match (self.open?, command) {
+            (
+                OpenExport::Volume(volume),
+                CommandKind::Write { .. } | CommandKind::Trim { .. } | CommandKind::WriteZeroes { .. },
+            ) => self.origin.write_protection(exports, volume).map(|(_, error)| error),
+            _ => None,
+        }
+    }
+
+    /// Closes the connection of a client that has lost its export.
+    pub(super) fn revoke(&mut self, now: Instant, ring: &mut Ring) {
+        self.abort("its export has been removed or made read-only", now, ring);
+        self.has_left = true;
     }
 
     /// Shortens a read of a growable export that crosses the end of the volume. The page cache reads ahead, and in whole pages.

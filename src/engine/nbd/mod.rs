@@ -4,6 +4,7 @@ pub(super) mod access;
 pub(super) mod block_status;
 pub(super) mod client;
 pub(super) mod clients;
+pub(super) mod export_connections;
 pub(super) mod exports;
 pub(super) mod registry;
 pub(super) mod server;

@@ -1,18 +1,21 @@
 //! The registry of a resource's NBD clients, and the cluster's rules for them.
 //!
 //! The daemon and the resource's thread share it, so it outlives a stop of the resource and can be read while the thread hangs.
-//! The thread locks it when a client opens or closes a volume, and for the network writes of a resource that has a mounted volume.
+//! The thread locks it when a client opens or closes a volume, and for the network writes of a resource that has a protected volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::watch;
+
+use super::export_connections::{AccessList, ExportConnection, ExportConnections};
+use crate::io::wake::Waker;
 
 /// The largest number of unrecorded changes. Outside a cluster they are never recorded.
 const CHANGES_MAX: usize = 256;
 
-/// What the cluster has decided about the exports of a resource's volumes.
+/// What the cluster has decided about access to a resource's volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ExportRules {
     /// The id in the export name `RESOURCE/id=ID`.
@@ -21,12 +24,18 @@ pub(crate) struct ExportRules {
     pub(crate) mounted: BTreeSet<u16>,
     /// The pending command that replaces or deletes the data. New clients are refused meanwhile.
     pub(crate) pending_command: Option<&'static str>,
+    /// Whether an export or an attachment is the volume's writer, so that other network clients may only read.
+    pub(crate) is_reserved: bool,
+    /// The clients that may open the volume on the export port.
+    pub(crate) clients: AccessList,
+    /// The fingerprints of the members' certificates.
+    pub(crate) members: Arc<BTreeSet<String>>,
 }
 
 /// An NBD client that has opened a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ClientIdentity {
-    /// The name from the suffix `/client=NAME`.
+    /// The name of an export's client, or else the name from the suffix `/client=NAME`.
     pub(crate) name: Option<String>,
     /// The host of a TCP or vsock client.
     pub(crate) host: Option<String>,
@@ -53,6 +62,9 @@ pub(crate) struct ClientChange {
 pub(crate) struct ClientRegistry {
     state: Mutex<State>,
     has_mounted_volume: AtomicBool,
+    is_reserved: AtomicBool,
+    /// Whether the clients or the members have changed since the resource's thread last checked its connections.
+    has_new_access: AtomicBool,
     /// Signals each [`ClientChange`].
     changed: watch::Sender<()>,
 }
@@ -68,6 +80,9 @@ struct State {
     exclusive: Option<u64>,
     /// The last change of each client, oldest first.
     changes: Vec<ClientChange>,
+    export_connections: ExportConnections,
+    /// Wakes the resource's thread.
+    waker: Option<Waker>,
 }
 
 impl ClientRegistry {
@@ -85,7 +100,50 @@ impl ClientRegistry {
             state.changes.clear();
         }
         self.has_mounted_volume.store(!rules.mounted.is_empty(), Ordering::Relaxed);
-        state.rules = rules;
+        self.is_reserved.store(rules.is_reserved, Ordering::Relaxed);
+        let old = std::mem::replace(&mut state.rules, rules);
+        if old.clients != state.rules.clients || old.members != state.rules.members {
+            self.has_new_access.store(true, Ordering::SeqCst);
+            state.waker.iter().for_each(Waker::wake);
+        }
+    }
+
+    pub(in crate::engine) fn set_waker(&self, waker: Waker) {
+        self.state().waker = Some(waker);
+    }
+
+    /// Whether the clients or the members have changed since the last call.
+    pub(in crate::engine) fn take_access_change(&self) -> bool {
+        self.has_new_access.swap(false, Ordering::SeqCst)
+    }
+
+    /// The connections that have lost their permission, and are still open or have requests in flight.
+    pub(crate) fn revoked_connections(&self) -> Vec<u64> {
+        let state = self.state();
+        state.export_connections.revoked(&state.rules.clients)
+    }
+
+    /// The number of connections on the export port that may write.
+    pub(crate) fn export_writer_count(&self) -> usize {
+        self.state().export_connections.writer_count()
+    }
+
+    /// The host of the connection that keeps out a new writer on the export port.
+    pub(super) fn blocking_host(&self, fingerprint: &str, name: Option<&str>) -> Option<String> {
+        let state = self.state();
+        state.export_connections.blocking_host(&state.rules.clients, fingerprint, name).map(str::to_owned)
+    }
+
+    /// Adds a connection on the export port, and returns the client's name in the catalog.
+    pub(super) fn on_export_opened(&self, id: u64, connection: ExportConnection) -> Option<String> {
+        let mut state = self.state();
+        let client = state.rules.clients.get(&connection.fingerprint).map(|access| access.client.clone());
+        state.export_connections.insert(id, connection);
+        client
+    }
+
+    pub(super) fn is_reserved(&self) -> bool {
+        self.is_reserved.load(Ordering::Relaxed)
     }
 
     /// The clients that have a volume open, each once.
@@ -136,6 +194,7 @@ impl ClientRegistry {
     pub(super) fn on_closed(&self, connection: u64, has_left: bool) {
         let mut state = self.state();
         state.exclusive.take_if(|id| *id == connection);
+        state.export_connections.remove(connection);
         if let Some(client) = state.connected.remove(&connection) {
             self.add_departure(&mut state, client, has_left);
         }
@@ -145,6 +204,7 @@ impl ClientRegistry {
     pub(super) fn on_server_ended(&self) {
         let mut state = self.state();
         (state.devices, state.exclusive) = (0, None);
+        state.export_connections = ExportConnections::default();
         for client in std::mem::take(&mut state.connected).into_values() {
             self.add_departure(&mut state, client, false);
         }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::access::NbdTls;
+use super::access::{NbdTls, Origin};
 use super::block_status::{BlockStatusQueue, PendingQuery};
 use super::client::{NbdClient, OpenExport, request_id, split_request_id};
 use super::clients::NbdClients;
@@ -67,6 +67,9 @@ const CLIENT_OPTIONS: StreamOptions = StreamOptions {
     keepalive: Some(Duration::from_secs(30)),
     user_timeout: Some(Duration::from_secs(60)),
 };
+
+/// The socket options on the export port. A connection that the client has given up keeps its next one out, until a probe finds that.
+const EXPORT_CLIENT_OPTIONS: StreamOptions = StreamOptions { keepalive: Some(Duration::from_secs(5)), ..CLIENT_OPTIONS };
 
 /// A listening socket for NBD clients.
 #[derive(Debug)]
@@ -228,7 +231,7 @@ impl NbdServer {
                 None
             }
             NbdListen::Vsock(_) => listeners::vsock_peer(&socket).map(|context| format!("context {context}")),
-            NbdListen::Tcp(_) => Some(prepare_tcp(&socket)),
+            NbdListen::Tcp(_) => Some(prepare_tcp(&socket, &CLIENT_OPTIONS)),
         };
         if let Some(mut client) = self.admit(socket, host, tls, now, ring) {
             client.send_greeting();
@@ -247,7 +250,8 @@ impl NbdServer {
         if !self.is_accepting {
             return;
         }
-        let host = Some(prepare_tcp(&socket));
+        let options = if negotiated.origin == Origin::ExportPort { &EXPORT_CLIENT_OPTIONS } else { &CLIENT_OPTIONS };
+        let host = Some(prepare_tcp(&socket, options));
         if let Some(mut client) = self.admit(socket, host, self.tls.clone(), exports.now, ring) {
             client.resume(negotiated, &self.clients.limits, exports);
             self.clients.insert(client);
@@ -382,20 +386,20 @@ impl NbdServer {
                     Output::Opened(export) => {
                         client.open = exports.resolve(&export.name);
                         events.extend(update_open_count(open_counts, client.open, 1));
-                        if client.register(&export.name, exports.registry) {
+                        if client.register(&export, exports.registry) {
                             exclusive = Some(client.id);
                         }
                     }
-                    Output::Command(command) if client.writes_below_mount(&command.kind, exports) => {
-                        let reason = "the cluster mounts the volume, so it is read-only for network clients";
-                        client.queue_reply(command.slot, Reply::Error(NbdErrno::EPERM, reason.into()));
-                    }
                     Output::Command(mut command) => {
+                        if let Some(reason) = client.write_refusal(&command.kind, exports) {
+                            client.queue_reply(command.slot, Reply::Error(NbdErrno::EPERM, reason.into()));
+                            continue;
+                        }
                         client.clip_read(&mut command, exports);
                         if !matches!(command.kind, CommandKind::Disconnect)
                             && !std::mem::replace(&mut client.has_sent_command, true)
                         {
-                            successors.extend(client.name().map(|name| (client.id, client.open, name.to_owned())));
+                            successors.extend(client.name().map(|name| (client.id, client.open, name.to_owned(), client.fingerprint.clone())));
                         }
                         let (id, slot) = (request_id(client.id, &command), command.slot);
                         match translate(
@@ -431,8 +435,9 @@ impl NbdServer {
         }
         // Close a reconnected client's earlier connections before sending any reply. Their requests then stay ahead of
         // everything that the client sends after a reply.
-        for (id, open, name) in successors {
-            for earlier in clients.mark_all_for_service(|it| it.id < id && it.open == open && it.name() == Some(&name))
+        for (id, open, name, fingerprint) in successors {
+            let is_same = |it: &NbdClient| it.open == open && it.name() == Some(&name) && it.fingerprint == fingerprint;
+            for earlier in clients.mark_all_for_service(|it| it.id < id && is_same(it))
             {
                 earlier.abort("it has reconnected on another connection", exports.now, ring);
             }
@@ -544,6 +549,14 @@ impl NbdServer {
         }
     }
 
+    /// Disconnects the clients that have lost their export, without any further reply.
+    pub(in crate::engine) fn close_revoked(&mut self, now: Instant, ring: &mut Ring) {
+        let revoked = self.registry.revoked_connections();
+        for client in self.clients.mark_all_for_service(|client| revoked.contains(&client.id)) {
+            client.revoke(now, ring);
+        }
+    }
+
     /// Closes all clients that have this export open.
     pub(in crate::engine) fn close_export(&mut self, export: OpenExport, reason: &str) {
         for client in self.clients.mark_all_for_service(|client| client.open == Some(export)) {
@@ -617,8 +630,8 @@ impl NbdServer {
 }
 
 /// Sets the options of a TCP client's socket, and returns the client's host.
-fn prepare_tcp(socket: &OwnedFd) -> String {
-    if let Err(error) = tcp::configure(socket, &CLIENT_OPTIONS) {
+fn prepare_tcp(socket: &OwnedFd, options: &StreamOptions) -> String {
+    if let Err(error) = tcp::configure(socket, options) {
         tracing::warn!(%error, "cannot enable keepalive, so a dead client may not be detected");
     }
     // A socket that has been reset has no address, but its buffered requests are still those of a network client.

@@ -1,21 +1,29 @@
-//! A resource's side of the shared NBD port: it describes its exports and takes clients over.
+//! A resource's side of the shared NBD port: it describes its exports, takes clients over, and ends revoked connections.
 
 use super::ResourceLoop;
-use crate::engine::nbd::access::{FilteredExports, Origin};
+use crate::engine::nbd::access::FilteredExports;
 use crate::engine::shared_port::SharedPortMessage;
 use crate::nbd::ExportLookup;
 
 impl ResourceLoop {
+    /// Disconnects the clients and peers whose certificates the cluster has withdrawn.
+    pub(super) fn apply_access_change(&mut self) {
+        if self.registry.take_access_change() {
+            self.nbd.close_revoked(self.now, &mut self.ring);
+            self.links.close_former_members(self.now, &mut self.ring, &mut self.events);
+        }
+    }
+
     pub(super) fn on_shared_port(&mut self, message: SharedPortMessage) {
         match message {
-            SharedPortMessage::Describe { name, certificate, reply } => {
+            SharedPortMessage::Describe { name, origin, certificate, reply } => {
                 let allowed = self.spec.nbd_tls.as_ref().map(|tls| tls.allowed.clone()).unwrap_or_default();
                 let found = self.with_exports(|_, exports, _, _| {
                     let guarded = FilteredExports {
                         exports,
                         allowed: &allowed,
                         certificate: certificate.as_ref(),
-                        origin: Origin::Network,
+                        origin,
                     };
                     name.map_or_else(|| guarded.exports(), |name| guarded.find(&name).into_iter().collect())
                 });
