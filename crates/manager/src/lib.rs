@@ -47,7 +47,6 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-pub use identity::exports as export_tls;
 pub use admin::{AdminError, Progress};
 use agents::AgentHost;
 pub use agents::device::Device;
@@ -55,6 +54,7 @@ pub use catalog::CATALOG_LEVEL_REQUEST;
 use consensus::{Consensus, StartError};
 use fencing::agents::FenceAgents;
 use fencing::service::FencingService;
+pub use identity::exports as export_tls;
 pub use member::message::ROLLOUT;
 use member::{ControllerThread, MemberContext, MemberRequest, MemberTask};
 use shimai_cluster::controller::volumes::{Order, ReplicaEvent};

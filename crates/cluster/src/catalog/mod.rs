@@ -22,6 +22,7 @@ mod copy_health;
 mod copy_set;
 mod create;
 mod edit;
+mod exports;
 mod goals;
 mod interval;
 mod labels;
@@ -56,6 +57,7 @@ pub use copy_set::{
 };
 pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, plan_create};
 pub use edit::Edit;
+pub use exports::{NewExport, export_volume, unexport_volume};
 pub use goals::{
     enabled_services, end_request, end_requests, has_reached, has_requests_to_end, request_outcome, undone,
 };

@@ -127,7 +127,8 @@ mod tests {
 
     /// Runs a handshake with the server `alpha`, in which the client presents `certificate` and signs with `key`.
     fn handshake(member: &TlsSettings, server: &Arc<ServerConfig>, certificate: &str, key: &str) -> Result<(), Error> {
-        let key = tls::provider().key_provider.load_private_key(PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap())?;
+        let key =
+            tls::provider().key_provider.load_private_key(PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap())?;
         let presented = CertifiedKey::new(vec![CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()], key);
         let mut client = ClientConfig::clone(&member.client);
         client.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(presented));

@@ -2,6 +2,7 @@
 
 mod copies;
 mod damaged_copies;
+mod exports;
 mod model;
 mod operations;
 mod snapshot_parts;

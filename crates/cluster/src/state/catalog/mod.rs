@@ -1,11 +1,13 @@
 //! The catalog's records in the cluster log, and how every member applies a change. [`crate::catalog`] decides the changes.
 
 mod error;
+mod export;
 mod requests;
 pub(crate) mod transaction;
 mod types;
 
 pub use error::{CatalogError, check_name};
+pub use export::{EXPORT_PORT, VolumeExport};
 pub use requests::{Goal, RequestKey, RequestRecord};
 pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, SAFETY_LEVEL, can_apply};
 pub use types::{

@@ -169,6 +169,9 @@ pub struct Volume {
     /// The NBD clients that are connected or may reconnect, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub clients: Vec<VolumeClient>,
+    /// The exports by client.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub exports: BTreeMap<String, super::VolumeExport>,
     /// Whether the disks have grown, and the replicas may not use the new size yet.
     pub needs_resize: bool,
     /// The operation in progress.

@@ -77,6 +77,10 @@ pub enum StorageKind {
     CopyLeftBehind,
     /// A network client has asked for a change. The detail names the caller and the command.
     Requested,
+    /// An export was created or changed. The detail has the client and its access.
+    Exported,
+    /// An export was removed. The detail is the client.
+    Unexported,
     /// An event that a later release reports.
     #[serde(other)]
     Unknown,
@@ -103,7 +107,7 @@ const fn kind_info(
 }
 
 #[rustfmt::skip]
-const KIND_INFO: [KindInfo; 31] = {
+const KIND_INFO: [KindInfo; 33] = {
     use {EventKind::{Failed, Started, Stopped}, StorageKind as S};
     [
         kind_info(S::DiskFailed, "disk-failed", Failed, "disk", "disk of {services} failed on {node}: {detail}"),
@@ -127,6 +131,8 @@ const KIND_INFO: [KindInfo; 31] = {
         kind_info(S::DiskReplaced, "disk-replaced", Stopped, "disk replacement", "disk of {services} replaced on {node}"),
         kind_info(S::HostAdded, "host-added", Stopped, "host addition", "host {node} added to volume {services}"),
         kind_info(S::HostRemoved, "host-removed", Stopped, "host removal", "host {node} removed from volume {services}"),
+        kind_info(S::Exported, "exported", Started, "export", "volume {services} exported to {detail}"),
+        kind_info(S::Unexported, "unexported", Stopped, "export", "export of {services} to {detail} removed"),
         kind_info(S::SnapshotCreated, "snapshot-created", Stopped, "snapshot", "snapshot {detail} of {services} created on {node}"),
         kind_info(S::SnapshotDeleted, "snapshot-deleted", Stopped, "snapshot deletion", "snapshot {detail} of {services} deleted"),
         kind_info(S::SnapshotFailed, "snapshot-failed", Failed, "snapshot", "snapshot of {services} failed: {detail}"),

@@ -1,0 +1,147 @@
+//! Adds, changes and removes the exports of a volume.
+//!
+//! Invariants: a client has one certificate for all its exports, and no other client has that one. A volume has one writable export,
+//! or only shared ones.
+
+use core::net::IpAddr;
+
+use super::{Catalog, CatalogError, EXPORT_PORT, Edit, Volume, VolumeExport, check_name};
+use crate::state::timeline::StorageKind;
+use shimai_model::error_kind::ErrorKind;
+
+/// The largest number of exports of one volume. Every change of a volume sends its whole record through the log.
+const EXPORTS_MAX: usize = 32;
+
+/// The arguments of `volume export`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NewExport {
+    /// The client's name.
+    pub client: String,
+    /// The fingerprint of the client's certificate. `None` means that of its existing exports.
+    pub fingerprint: Option<String>,
+    /// Whether the client may only read.
+    pub is_read_only: bool,
+    /// Whether several connections may write at once.
+    pub is_shared: bool,
+    /// The address that leads to the Primary. `None` keeps the previous one, and an empty one means the volume's virtual IP.
+    pub address: Option<String>,
+    /// The TCP port. `None` keeps the previous one.
+    pub port: Option<u16>,
+}
+
+/// Creates or changes an export. Returns whether anything has changed.
+///
+/// # Errors
+/// An argument is invalid, the certificate does not fit the client's name, or the volume has another writer.
+pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Result<bool, CatalogError> {
+    let (client, volume) = (&request.client, edit.catalog.volume(name)?);
+    check_arguments(request)?;
+    let old = volume.exports.get(client);
+    let export = VolumeExport {
+        fingerprint: checked_fingerprint(&edit.catalog, request)?,
+        is_read_only: request.is_read_only,
+        is_shared: request.is_shared,
+        address: request.address.clone().or_else(|| old?.address.clone()).filter(|address| !address.is_empty()),
+        port: request.port.or(old.map(|old| old.port)).unwrap_or(EXPORT_PORT),
+    };
+    if old == Some(&export) {
+        return Ok(false);
+    }
+    if let Some(operation) = volume.operation.as_ref().filter(|it| it.kind.replaces_data() || volume.copies.is_empty())
+    {
+        return Err(CatalogError::busy(name, operation.kind.command()));
+    }
+    if old.is_none() && volume.exports.len() >= EXPORTS_MAX {
+        let message = format!("{name} already has {EXPORTS_MAX} exports, which is the limit");
+        return Err(CatalogError::new(message).next(format!("volume unexport {name} --client CLIENT")));
+    }
+    if !export.is_read_only {
+        check_other_exports(name, volume, request)?;
+    }
+    let access = match (export.is_read_only, export.is_shared) {
+        (true, _) => "read-only",
+        (false, true) => "shared",
+        (false, false) => "exclusive",
+    };
+    edit.require_safety_level();
+    edit.event(StorageKind::Exported, name, "", &format!("{client} ({access})"));
+    edit.volume(name)?.exports.insert(client.clone(), export);
+    Ok(true)
+}
+
+/// Removes the export to `client`, or all exports, and forgets that these clients may reconnect. Returns their names.
+///
+/// # Errors
+/// The volume does not exist.
+pub fn unexport_volume(edit: &mut Edit<'_>, name: &str, client: Option<&str>) -> Result<Vec<String>, CatalogError> {
+    let volume = edit.volume(name)?;
+    let is_selected = |candidate: &&String| client.is_none_or(|client| client == candidate.as_str());
+    let removed: Vec<String> = volume.exports.keys().filter(is_selected).cloned().collect();
+    volume.exports.retain(|client, _| !removed.contains(client));
+    volume.clients.retain(|record| record.name.as_ref().is_none_or(|client| !removed.contains(client)));
+    removed.iter().for_each(|client| edit.event(StorageKind::Unexported, name, "", client));
+    Ok(removed)
+}
+
+fn check_arguments(request: &NewExport) -> Result<(), CatalogError> {
+    check_name("client", &request.client)?;
+    if request.is_read_only && request.is_shared {
+        return Err(CatalogError::usage("--shared permits several writers, so it cannot be combined with --read-only"));
+    }
+    if request.port.is_some_and(|port| port == 0 || (17_000..18_000).contains(&port)) {
+        return Err(CatalogError::usage(
+            "the port of an export cannot be 0, or a replication port from 17000 to 17999",
+        ));
+    }
+    match request.address.as_deref().filter(|address| !address.is_empty() && !is_host(address)) {
+        Some(address) => Err(CatalogError::usage(format!(
+            "invalid address {address:?}: use an IP address or a DNS name, without a port or a prefix length"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn is_host(text: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.trim_matches('-') == label
+            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    };
+    let is_name = text.len() <= 253 && text.split('.').all(is_label) && text.contains(char::is_alphabetic);
+    text.parse::<IpAddr>().map_or(is_name, |address| !address.is_unspecified())
+}
+
+/// The fingerprint for a request, which must agree with all existing exports.
+fn checked_fingerprint(catalog: &Catalog, request: &NewExport) -> Result<String, CatalogError> {
+    let client = &request.client;
+    let known = || catalog.volumes.values().find_map(|volume| Some(&volume.exports.get(client)?.fingerprint));
+    let Some(fingerprint) = request.fingerprint.as_ref().or_else(known) else {
+        return Err(CatalogError::usage(format!("the client {client} has no export yet, so it needs a certificate")));
+    };
+    for (name, volume) in &catalog.volumes {
+        for (other, export) in &volume.exports {
+            let message = match (other == client, export.fingerprint == *fingerprint) {
+                (true, false) => format!(
+                    "{name} is exported to {client} with another certificate; use those credentials or another client name, or \
+                     remove the client's exports first"
+                ),
+                (false, true) => {
+                    format!("{name} is exported to {other} with this certificate; give each client its own credentials")
+                }
+                _ => continue,
+            };
+            return Err(CatalogError::of(ErrorKind::Conflict, message).next(format!("volume show {name}")));
+        }
+    }
+    Ok(fingerprint.clone())
+}
+
+fn check_other_exports(name: &str, volume: &Volume, request: &NewExport) -> Result<(), CatalogError> {
+    let mut others = volume.writable_exports().filter(|(client, _)| **client != request.client);
+    let Some((other, _)) = others.find(|(_, export)| !(export.is_shared && request.is_shared)) else { return Ok(()) };
+    let message = format!(
+        "{name} is exported to {other} for writing; remove that export, add --read-only, or export it to both with --shared"
+    );
+    Err(CatalogError::of(ErrorKind::InUse, message).next(format!("volume unexport {name} --client {other}")))
+}

@@ -1,0 +1,60 @@
+//! Tests of the rules for exports.
+
+use super::*;
+use shimai_model::error_kind::ErrorKind;
+
+fn writer(client: &str) -> NewExport {
+    NewExport { client: client.into(), fingerprint: Some(format!("of {client}")), ..NewExport::default() }
+}
+
+fn export(cluster: &mut Cluster, request: &NewExport) -> Result<bool, ErrorKind> {
+    cluster.edit(|edit, _| export_volume(edit, "data", request)).map_err(|error| error.kind())
+}
+
+#[test]
+fn second_writable_export_needs_both_to_be_shared() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    let shared = |client| NewExport { is_shared: true, ..writer(client) };
+    for (request, expected) in [
+        (writer("one"), Ok(true)),
+        (writer("one"), Ok(false)),
+        (writer("two"), Err(ErrorKind::InUse)),
+        (shared("two"), Err(ErrorKind::InUse)),
+        (NewExport { is_read_only: true, ..writer("two") }, Ok(true)),
+        (shared("one"), Ok(true)),
+        (writer("two"), Err(ErrorKind::InUse)),
+        (shared("two"), Ok(true)),
+        (writer("one"), Err(ErrorKind::InUse)),
+    ] {
+        assert_eq!(export(&mut cluster, &request), expected, "{request:?}");
+    }
+    assert_eq!(cluster.state.required_level(), SAFETY_LEVEL);
+    assert_eq!(cluster.edit(|edit, _| unexport_volume(edit, "data", Some("two"))).unwrap(), ["two"]);
+    assert_eq!(export(&mut cluster, &writer("one")), Ok(true));
+}
+
+#[test]
+fn client_keeps_its_certificate_address_and_port() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    let known = NewExport { fingerprint: None, ..writer("one") };
+    for (request, expected) in [
+        (known.clone(), Err(ErrorKind::Invalid)),
+        (NewExport { address: Some("disks.example.org".into()), port: Some(7), ..writer("one") }, Ok(true)),
+        (known, Ok(false)),
+        (NewExport { client: "one".into(), ..writer("two") }, Err(ErrorKind::Conflict)),
+        (NewExport { client: "two".into(), is_read_only: true, ..writer("one") }, Err(ErrorKind::Conflict)),
+    ] {
+        assert_eq!(export(&mut cluster, &request), expected, "{request:?}");
+    }
+}
+
+#[test]
+fn invalid_name_address_or_port_is_refused() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    let addresses = ["10.0.0.1/24", "10.0.0.1:7", "10.0.0.256", "0.0.0.0", "a..b", "-a", "a,b", "a'b", "é"];
+    let addresses = addresses.map(|address| NewExport { address: Some(address.into()), ..writer("one") });
+    let ports = [0, 17_000].map(|port| NewExport { port: Some(port), ..writer("one") });
+    for request in addresses.into_iter().chain(ports).chain([writer("../one")]) {
+        assert_eq!(export(&mut cluster, &request), Err(ErrorKind::Invalid), "{request:?}");
+    }
+}

@@ -1,0 +1,40 @@
+//! The record of an export: the permission of one client to open one volume over the network.
+
+use core::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::Volume;
+
+/// The default TCP port of exports. It is below NBD's 10809, from which `--nbd-listen` usually counts up.
+pub const EXPORT_PORT: u16 = 10808;
+
+/// What one client may do with a volume, and where it connects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct VolumeExport {
+    /// The SHA-256 of the client's certificate, in hexadecimal.
+    pub fingerprint: String,
+    /// Whether the client may only read.
+    pub is_read_only: bool,
+    /// Whether several connections may write at once.
+    pub is_shared: bool,
+    /// The IP address or DNS name that leads to the Primary. `None` means the volume's virtual IP.
+    pub address: Option<String>,
+    /// The TCP port on which the volume's hosts listen.
+    pub port: u16,
+}
+
+impl Volume {
+    /// The virtual IP without its prefix length.
+    #[must_use]
+    pub fn virtual_ip(&self) -> Option<IpAddr> {
+        self.vip.as_ref()?.split('/').next()?.parse().ok()
+    }
+
+    /// The exports that may write, each after its client.
+    pub fn writable_exports(&self) -> impl Iterator<Item = (&String, &VolumeExport)> {
+        self.exports.iter().filter(|(_, export)| !export.is_read_only)
+    }
+}
