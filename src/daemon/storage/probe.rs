@@ -84,9 +84,25 @@ pub(in crate::daemon) async fn local_status(node: &Node, name: &str) -> VolumePr
         let links = status.peers.iter().flat_map(|peer| &peer.volumes);
         let resync = links.filter(|it| it.replication == ConnectionState::SyncTarget).find_map(|it| it.sync.as_ref());
         probe.percent = probe.percent.or(resync.map(|resync| resync.done_percent as u8));
-        probe.uris = status.volumes.into_iter().flat_map(|volume| volume.nbd).collect();
+        probe.uris = status
+            .volumes
+            .into_iter()
+            .flat_map(|volume| volume.nbd)
+            .map(|uri| with_virtual_ip(node, name, &uri).unwrap_or(uri))
+            .collect();
     }
     probe
+}
+
+/// A TCP URI of a volume with its virtual IP in place of the node's address. `None` unless the port accepts connections to that IP.
+fn with_virtual_ip(node: &Node, name: &str, uri: &str) -> Option<String> {
+    let ip = node.try_manager()?.consensus().latest().catalog().volumes.get(name)?.virtual_ip()?;
+    let server = uri.split('/').nth(2)?;
+    let port = server.parse::<SocketAddr>().ok()?.port();
+    let fixed = node.shared_port.into_iter().chain(node.activated_tcp_ports()).find(|address| address.port() == port);
+    let listener = fixed.or(node.arguments().nbd_listen)?.ip();
+    let is_reached = listener.is_unspecified() && listener.is_ipv4() == ip.is_ipv4();
+    is_reached.then(|| uri.replacen(server, &SocketAddr::new(ip, port).to_string(), 1))
 }
 
 /// What a new volume needs on a node.
