@@ -137,13 +137,19 @@ impl Connection {
         Ok(NbdConnection { socket, bytes, flags })
     }
 
-    fn negotiate(address: &ExportAddress, replies: Replies<'_>, timeout: Duration, configure: Configure<'_>) -> anyhow::Result<Self> {
+    fn negotiate(
+        address: &ExportAddress,
+        replies: Replies<'_>,
+        timeout: Duration,
+        configure: Configure<'_>,
+    ) -> anyhow::Result<Self> {
         if address.export.len() > STRING_BYTES_MAX {
             bail!(NameError::TooLong(address.export.len()));
         }
         let deadline = Instant::now() + timeout;
         let (mut client, mut greeting) = Client::asking_for(&address.export, replies);
-        let connect = |host: &str, port: u16| connect_tcp(host, port, timeout).and_then(|it| configure(&it).map(|()| it));
+        let connect =
+            |host: &str, port: u16| connect_tcp(host, port, timeout).and_then(|it| configure(&it).map(|()| it));
         let socket = match &address.server {
             ServerAddress::Unix(path) => unix::connect(path)?,
             ServerAddress::Tcp(host, port) => connect(host, *port)?.into(),
@@ -305,7 +311,8 @@ mod tests {
         assert_eq!("nbd+unix:///data?socket=/run/x.nbd".parse::<ExportAddress>().unwrap(), unix);
         let odd = ExportAddress { server: ServerAddress::Unix("/tmp/a b%".into()), export: "ü".into() };
         assert_eq!("nbd+unix:///%C3%BC?socket=/tmp/a%20b%25".parse::<ExportAddress>().unwrap(), odd);
-        let tls = ExportAddress { server: ServerAddress::Tls("vip".into(), 7, "/a b".into()), export: "data/id=1".into() };
+        let tls =
+            ExportAddress { server: ServerAddress::Tls("vip".into(), 7, "/a b".into()), export: "data/id=1".into() };
         assert_eq!("nbds://vip:7/data/id=1?tls-certificates=/a%20b".parse::<ExportAddress>().unwrap(), tls);
         for bad in ["http://x", "nbds://x/data", "nbd://x/%2", "nbd://x/%zz", "nbd://x/%FF"] {
             assert!(bad.parse::<ExportAddress>().is_err(), "{bad}");

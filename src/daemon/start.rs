@@ -189,7 +189,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     let node = super::node::assemble(resources, Devices::new(device_front_end, Duration::from_secs(device_timeout))?);
     if let Some(port) = shared_port {
         let (tls, node) = (node.certificates.nbd(node.arguments()), Arc::clone(&node));
-        runtime.spawn(boxed(port.serve(tls, Arc::new(move || node.export_sources()))));
+        runtime.spawn(boxed(port.serve(tls, Arc::new(move |_| node.export_sources()))));
     }
     if !node.arguments().arbiter
         && let Err(problem) = node.config(None).and_then(|config| node.configured(&config))

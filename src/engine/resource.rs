@@ -148,11 +148,13 @@ impl ResourceLoop {
         let pool = BufferPool::new();
         let timeout = spec.settings.peers.iter().map(|peer| peer.connect_interval).collect();
         require_certificates(&spec, &spec.peers)?;
-        let links =
+        let mut links =
             PeerLinks::new(&spec.peers, spec.link_tls.clone(), timeout, pool.clone()).map_err(EngineError::Listen)?;
         let mut nbd = NbdServer::new(&spec.nbd, &spec.nbd_passed, spec.nbd_limits, spec.nbd_tls.clone(), pool.clone())?;
         nbd.shared_port = extensions.shared_port;
         nbd.registry.clone_from(&extensions.clients);
+        nbd.registry.set_waker(mailbox.mailbox.waker().clone());
+        links.members = extensions.checks_members.then(|| extensions.clients.clone());
         let mut resource = copies::new_replica(&spec.settings, extensions.multi_copy.as_ref());
         resource.set_digests(extensions.digests);
         resource.set_nbd_port_offset(extensions.nbd_port_offset);

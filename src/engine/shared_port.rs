@@ -55,7 +55,12 @@ pub(crate) type Sources = Arc<dyn Fn(Option<&CertificateDer<'static>>) -> Vec<Ex
 /// A message to a resource's thread.
 pub(super) enum SharedPortMessage {
     /// Describe the export of that name, or all exports, as a client with this certificate sees them.
-    Describe { name: Option<String>, origin: Origin, certificate: Option<CertificateDer<'static>>, reply: oneshot::Sender<Vec<Export>> },
+    Describe {
+        name: Option<String>,
+        origin: Origin,
+        certificate: Option<CertificateDer<'static>>,
+        reply: oneshot::Sender<Vec<Export>>,
+    },
     /// Serve this client from here on.
     Client { socket: OwnedFd, negotiated: Box<Negotiated> },
 }
@@ -113,7 +118,8 @@ impl SharedPort {
                 let Some(oldest) = negotiating.pop_front() else { continue };
                 oldest.abort();
             }
-            let client = timeout(NEGOTIATION_TIMEOUT, negotiate(stream, self.origin, tls.clone(), Arc::clone(&sources)));
+            let client =
+                timeout(NEGOTIATION_TIMEOUT, negotiate(stream, self.origin, tls.clone(), Arc::clone(&sources)));
             negotiating.push_back(spawn(async move {
                 if let Err(error) = client.await.unwrap_or_else(|late| Err(late.into())) {
                     tracing::debug!(%from, %error, "a client of the shared NBD port opened no export");
@@ -242,7 +248,12 @@ impl SharedNegotiation {
             let (name, certificate) = (name.map(str::to_owned), self.certificate.clone());
             source
                 .mailbox
-                .try_send(Control::SharedPort(SharedPortMessage::Describe { name, origin: self.origin, certificate, reply }))
+                .try_send(Control::SharedPort(SharedPortMessage::Describe {
+                    name,
+                    origin: self.origin,
+                    certificate,
+                    reply,
+                }))
                 .ok()?;
             Some(replayed)
         };

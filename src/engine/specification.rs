@@ -91,6 +91,8 @@ pub(crate) struct Extensions {
     pub(crate) multi_copy: Option<super::MultiCopySpec>,
     /// Where the resource registers its NBD clients, and finds the cluster's rules for them.
     pub(crate) clients: std::sync::Arc<super::ClientRegistry>,
+    /// Whether a peer's certificate must be in the member list of those rules.
+    pub(crate) checks_members: bool,
 }
 
 /// The limits on connections and memory for a resource's NBD clients.

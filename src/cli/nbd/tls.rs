@@ -74,7 +74,9 @@ pub(super) fn start(
     server.set_nonblocking(true)?;
     local.set_nonblocking(true)?;
     let relay = move || {
-        if let Some(error) = (Relay { server, local, session }).run().err().filter(|it| it.kind() == ErrorKind::InvalidData) {
+        if let Some(error) =
+            (Relay { server, local, session }).run().err().filter(|it| it.kind() == ErrorKind::InvalidData)
+        {
             remark!("TLS: {error}");
         }
     };

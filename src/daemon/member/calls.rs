@@ -14,7 +14,7 @@ use crate::daemon::host::member_calls::{TYPED_PREFIX, reply};
 use crate::daemon::monitoring::health;
 use crate::daemon::resources::rollout::{ActiveRollouts, PhaseRequest};
 use crate::daemon::resources::{multi_copy, nbd_ports};
-use crate::daemon::storage::{adopt, probe, users};
+use crate::daemon::storage::{adopt, export_port, probe, users};
 use crate::daemon::storage::{pools, schedules, snapshots};
 use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::consensus::MemberCall;
@@ -31,6 +31,7 @@ enum Request {
     BackupDirectory(PathBuf),
     Warnings { includes_pools: bool },
     CopyStatus(String),
+    ExportState((String, u64)),
     VolumeStatus(String),
     VolumeUsers(String),
     VolumeHost(probe::Needs),
@@ -53,6 +54,7 @@ impl Request {
             schedules::TOPIC => from_str(json).map(Self::BackupDirectory),
             multi_copy::STATUS_TOPIC => from_str(json).map(Self::CopyStatus),
             health::TOPIC => from_str(json).map(|includes_pools| Self::Warnings { includes_pools }),
+            export_port::TOPIC => from_str(json).map(Self::ExportState),
             probe::STATUS_TOPIC => from_str(json).map(Self::VolumeStatus),
             users::TOPIC => from_str(json).map(Self::VolumeUsers),
             probe::HOST_TOPIC => from_str(json).map(Self::VolumeHost),
@@ -94,7 +96,10 @@ fn dispatch(node: Arc<Node>, request: Request, call: MemberCall, rollouts: &mut 
             );
         }),
         R::Warnings { includes_pools } => {
-            in_task(async move { reply(call, Ok(health::local_warnings(&node, includes_pools).await)) })
+            in_task(async move { reply(call, Ok(health::local_reply(&node, includes_pools).await)) })
+        }
+        R::ExportState((name, version)) => {
+            in_task(async move { reply(call, Ok(export_port::local_state(&node, &name, version).await)) })
         }
         R::VolumeStatus(name) => in_task(async move { reply(call, Ok(probe::local_status(&node, &name).await)) }),
         R::VolumeUsers(name) => in_task(async move { reply(call, users::local(&node, &name).await) }),

@@ -145,6 +145,7 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
     spawn(calls::serve(Arc::downgrade(node), rollout_calls));
     spawn(crate::daemon::storage::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::resources::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::daemon::storage::export_port::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::operations::advance_operations(Arc::downgrade(&manager)));

@@ -6,16 +6,16 @@
 //!
 //! A client is recorded after it has opened the volume, so that opening never waits for the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use tokio::sync::watch;
 
 use super::node::Node;
-use crate::cluster::catalog::{self, CatalogError, Edit, VolumeClient, VolumeMounts};
+use crate::cluster::catalog::{self, CatalogError, Edit, Volume, VolumeClient, VolumeMounts};
 use crate::cluster::state::ClusterState;
-use crate::engine::{ClientChange, ClientIdentity, ClientRegistry, ExportRules};
+use crate::engine::{AccessList, ClientAccess, ClientChange, ClientIdentity, ClientRegistry, ExportRules};
 use crate::manager::Manager;
 
 /// The shortest interval between two log entries about this node's clients.
@@ -59,6 +59,7 @@ pub(in crate::daemon) fn apply_rules(node: &Node, manager: &Manager, only: Optio
     let state = manager.consensus().latest();
     cached.take_if(|(revision, _)| *revision != state.revision());
     let (_, mounts) = cached.get_or_insert_with(|| (state.revision(), VolumeMounts::of(&state)));
+    let members: Arc<BTreeSet<_>> = Arc::new(state.members.values().map(|it| it.fingerprint.clone()).collect());
     for (name, registry) in lock(&all.by_name).iter().filter(|(name, _)| only.is_none_or(|it| it == name.as_str())) {
         let volume = state.catalog().volumes.get(name);
         let operation = volume.and_then(|volume| volume.operation.as_ref());
@@ -66,8 +67,19 @@ pub(in crate::daemon) fn apply_rules(node: &Node, manager: &Manager, only: Optio
             contents_id: volume.and_then(|volume| catalog::contents_id(&state, volume)),
             mounted: mounts.protected_volumes(&state, name).into_iter().collect(),
             pending_command: operation.filter(|it| it.kind.replaces_data()).map(|it| it.kind.command()),
+            is_reserved: volume.is_some_and(|it| !it.allows_network_writes && it.writable_exports().next().is_some()),
+            clients: volume.map(access_list).unwrap_or_default(),
+            members: Arc::clone(&members),
         });
     }
+}
+
+fn access_list(volume: &Volume) -> AccessList {
+    let entries = volume.exports.iter().map(|(client, it)| {
+        let access = ClientAccess { client: client.clone(), is_read_only: it.is_read_only, is_shared: it.is_shared };
+        (it.fingerprint.clone(), access)
+    });
+    entries.collect()
 }
 
 /// Applies the rules and records the clients, until the manager ends.

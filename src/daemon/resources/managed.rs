@@ -57,6 +57,11 @@ fn check_invalidate(node: &Node, name: &str) -> Result<(), CatalogError> {
     )))
 }
 
+/// Whether the cluster runs a resource and [`link_tls`] gives it this member's certificate, so that its peers must be current members.
+pub(super) fn checks_members(node: &Node, name: &str) -> bool {
+    node.has_grants(name).is_some() && (node.certificates.link().is_none() || volume_files::uses_member_tls(node, name))
+}
+
 /// Returns the certificates for a resource's link: those of `--link-tls-certificates`, or else this member's. A volume
 /// that was created with TLS always uses the member's.
 pub(in crate::daemon) fn link_tls(node: &Node, name: &str) -> Option<watch::Receiver<LinkTls>> {

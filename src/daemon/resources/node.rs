@@ -302,6 +302,7 @@ impl Node {
             resume: Some(resume),
             multi_copy,
             clients: super::clients::registry_for_start(self, &name),
+            checks_members: managed::checks_members(self, &name),
         };
         let running = Arc::new(RunningResource::start(spec, extensions, resource).await?);
         running.observe(self.storage_reports.observer(&name));

@@ -45,6 +45,14 @@ pub struct AllowedClient {
     name: ServerName<'static>,
 }
 
+impl AllowedClient {
+    /// The rule as it is written, if it is for this resource.
+    pub(crate) fn text_for(&self, resource: &str) -> Option<String> {
+        let volume = self.volume.map(|volume| format!("/{volume}")).unwrap_or_default();
+        (self.resource == resource).then(|| format!("{resource}{volume}={}", self.name.to_str()))
+    }
+}
+
 /// The error for text that cannot be parsed as an [`AllowedClient`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected RESOURCE[/VOLUME]=NAME, with a volume number and a DNS name or an address")]
@@ -172,7 +180,8 @@ impl FilteredExports<'_> {
     /// What the catalog allows this client on the export port. An export covers the live volume, and none of its snapshots.
     fn access_to(&self, name: &str) -> Option<ClientAccess> {
         let is_volume = matches!(self.exports.resolve(name), Some(OpenExport::Volume(_)));
-        let certificate = self.certificate.filter(|_| is_volume && !is_device_name(name) && !name.ends_with(EXCLUSIVE))?;
+        let certificate =
+            self.certificate.filter(|_| is_volume && !is_device_name(name) && !name.ends_with(EXCLUSIVE))?;
         self.exports.registry.rules().clients.remove(&fingerprint(certificate))
     }
 

@@ -254,7 +254,10 @@ impl NbdClient {
         let name = match self.fingerprint.clone() {
             Some(fingerprint) => {
                 let (name, host) = (self.name().map(str::to_owned), self.host.clone().unwrap_or_default());
-                registry.on_export_opened(self.id, ExportConnection { fingerprint, name, host, is_writer: !export.read_only })
+                registry.on_export_opened(
+                    self.id,
+                    ExportConnection { fingerprint, name, host, is_writer: !export.read_only },
+                )
             }
             None => self.name().map(|name| single_line(name).chars().take(NAME_CHARACTERS_MAX).collect()),
         };

@@ -69,7 +69,8 @@ const CLIENT_OPTIONS: StreamOptions = StreamOptions {
 };
 
 /// The socket options on the export port. A connection that the client has given up keeps its next one out, until a probe finds that.
-const EXPORT_CLIENT_OPTIONS: StreamOptions = StreamOptions { keepalive: Some(Duration::from_secs(5)), ..CLIENT_OPTIONS };
+const EXPORT_CLIENT_OPTIONS: StreamOptions =
+    StreamOptions { keepalive: Some(Duration::from_secs(5)), ..CLIENT_OPTIONS };
 
 /// A listening socket for NBD clients.
 #[derive(Debug)]
@@ -399,7 +400,11 @@ impl NbdServer {
                         if !matches!(command.kind, CommandKind::Disconnect)
                             && !std::mem::replace(&mut client.has_sent_command, true)
                         {
-                            successors.extend(client.name().map(|name| (client.id, client.open, name.to_owned(), client.fingerprint.clone())));
+                            successors.extend(
+                                client
+                                    .name()
+                                    .map(|name| (client.id, client.open, name.to_owned(), client.fingerprint.clone())),
+                            );
                         }
                         let (id, slot) = (request_id(client.id, &command), command.slot);
                         match translate(
@@ -437,8 +442,7 @@ impl NbdServer {
         // everything that the client sends after a reply.
         for (id, open, name, fingerprint) in successors {
             let is_same = |it: &NbdClient| it.open == open && it.name() == Some(&name) && it.fingerprint == fingerprint;
-            for earlier in clients.mark_all_for_service(|it| it.id < id && is_same(it))
-            {
+            for earlier in clients.mark_all_for_service(|it| it.id < id && is_same(it)) {
                 earlier.abort("it has reconnected on another connection", exports.now, ring);
             }
         }

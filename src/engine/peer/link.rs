@@ -6,11 +6,12 @@
 //!
 //! Invariants: socket ids are never reused. After the replica closes a socket, it receives no more events for it. If a
 //! socket ends for another reason, the replica is notified exactly once. With TLS, the replica learns of a socket only
-//! after the other end has presented a certificate for the peer's name.
+//! after the other end has presented a certificate for the peer's name. A member's certificate must be in the member list too.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,9 +23,11 @@ use super::listener::PeerListener;
 use crate::control::status::PeerStatus;
 use crate::engine::framing::Framing;
 use crate::engine::inbox::{Inbox, Plaintext};
+use crate::engine::nbd::registry::ClientRegistry;
 use crate::engine::specification::{LOCK_TIMEOUT, LinkTls, PeerAddresses};
 use crate::engine::stream::{ReceiveEnd, Stream};
 use crate::engine::tag::Tag;
+use crate::engine::tls_session::{TlsSession, fingerprint};
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::{Completion, Operation, Ring, RingError};
@@ -42,11 +45,15 @@ const SOCKETS_MAX: usize = 64;
 /// The timeout for a TLS handshake, the same as between cluster members.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
+const FORMER_MEMBER: &str = "TLS: its certificate does not belong to a current member of the cluster";
+
 #[derive(Debug)]
 pub(in crate::engine) struct PeerLinks {
     pool: BufferPool,
     peers: Vec<PeerAddresses>,
     tls: Option<watch::Receiver<LinkTls>>,
+    /// The source of the member list, if the link uses the members' certificates.
+    pub(in crate::engine) members: Option<Arc<ClientRegistry>>,
     /// The connect timeout for each peer.
     connect_timeouts: Vec<Duration>,
     listeners: BTreeMap<u64, PeerListener>,
@@ -133,6 +140,7 @@ impl PeerLinks {
             pool,
             peers: Vec::new(),
             tls,
+            members: None,
             connect_timeouts,
             listeners,
             next_socket: 0,
@@ -372,7 +380,9 @@ impl PeerLinks {
         if let (Ok(()), Some(UnverifiedPeer { origin, name, .. }), Some(tunnel)) =
             (&result, &state.unverified, state.stream.tls_session())
         {
-            if tunnel.has_certificate_for(name) {
+            if is_former_member(self.members.as_deref(), tunnel) {
+                result = Err(FORMER_MEMBER.to_owned());
+            } else if tunnel.has_certificate_for(name) {
                 events.extend(origin.event(Ok(socket)));
                 (state.unverified, state.is_known) = (None, true);
             } else {
@@ -425,6 +435,20 @@ impl PeerLinks {
             events.push_back(Event::Closed { socket: failed.socket, reason: failed.reason });
         }
         socket.stream.end(now, Closing::AtOnce, ring);
+    }
+
+    /// Closes the sockets whose certificates have left the member list.
+    pub(in crate::engine) fn close_former_members(
+        &mut self,
+        now: Instant,
+        ring: &mut Ring,
+        events: &mut VecDeque<Event>,
+    ) {
+        let is_former = |session: &TlsSession| is_former_member(self.members.as_deref(), session);
+        let former = self.sockets.iter().filter(|(_, socket)| socket.stream.tls_session().is_some_and(is_former));
+        for socket in former.map(|(id, _)| SocketId(*id)).collect::<Vec<_>>() {
+            self.on_failed(FailedSocket { socket, reason: FORMER_MEMBER.to_owned() }, now, ring, events);
+        }
     }
 
     /// Suppresses further events for a socket, after the replica has been notified that it closed.
@@ -495,6 +519,12 @@ impl PeerLinks {
 pub(in crate::engine) struct FailedSocket {
     socket: SocketId,
     reason: String,
+}
+
+/// Whether the other end has presented a certificate that the member list lacks.
+fn is_former_member(members: Option<&ClientRegistry>, session: &TlsSession) -> bool {
+    let presented = members.zip(session.certificate());
+    presented.is_some_and(|(registry, certificate)| !registry.rules().members.contains(&fingerprint(certificate)))
 }
 
 /// Whether two addresses are the same host. An IPv4-mapped address equals the IPv4 address that it maps.

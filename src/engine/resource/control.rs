@@ -40,6 +40,7 @@ impl ResourceLoop {
             self.on_control(message);
         }
         self.resync_turns.apply(&self.spec, &mut self.events);
+        self.apply_access_change();
     }
 
     pub(super) fn set_peer_addresses(&mut self, peers: Vec<PeerAddresses>) -> Result<(), Refusal> {

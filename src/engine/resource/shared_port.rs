@@ -19,12 +19,8 @@ impl ResourceLoop {
             SharedPortMessage::Describe { name, origin, certificate, reply } => {
                 let allowed = self.spec.nbd_tls.as_ref().map(|tls| tls.allowed.clone()).unwrap_or_default();
                 let found = self.with_exports(|_, exports, _, _| {
-                    let guarded = FilteredExports {
-                        exports,
-                        allowed: &allowed,
-                        certificate: certificate.as_ref(),
-                        origin,
-                    };
+                    let guarded =
+                        FilteredExports { exports, allowed: &allowed, certificate: certificate.as_ref(), origin };
                     name.map_or_else(|| guarded.exports(), |name| guarded.find(&name).into_iter().collect())
                 });
                 // The client may have gone meanwhile.

@@ -4,11 +4,13 @@
 //! members per [`CACHE_TIME`]. The checks of load balancers cause none, and never wait for one.
 
 mod local;
+mod nbd_options;
 mod preview;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -39,6 +41,18 @@ const CACHE_TIME: Duration = Duration::from_secs(1);
 pub(in crate::daemon) struct HealthCache {
     cluster: Mutex<Option<(Instant, Vec<HealthWarning>)>>,
     pools: Mutex<local::PoolWarnings>,
+}
+
+/// A member's reply to [`TOPIC`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::daemon) struct MemberHealth {
+    warnings: Vec<HealthWarning>,
+    nbd_options: nbd_options::NbdOptions,
+}
+
+pub(in crate::daemon) async fn local_reply(node: &Node, includes_pools: bool) -> MemberHealth {
+    MemberHealth { warnings: local_warnings(node, includes_pools).await, nbd_options: nbd_options::local(node) }
 }
 
 /// The health for `status` and `why`. `pools` measures the pools afresh, which also covers members of older releases.
@@ -75,16 +89,20 @@ async fn ask_members(manager: &Arc<Manager>, includes_pools: bool) -> Vec<Health
         calls.spawn(boxed(async move {
             let found = match member_calls::ask(&manager, &member, TOPIC, &includes_pools, CALL_TIMEOUT).await {
                 Ok(found) => found,
-                Err(AskError::NoReply(error)) => vec![unknown(&member, &error)],
+                Err(AskError::NoReply(error)) => {
+                    MemberHealth { warnings: vec![unknown(&member, &error)], ..MemberHealth::default() }
+                }
                 // The member runs an older release.
-                Err(_) => Vec::new(),
+                Err(_) => MemberHealth::default(),
             };
             (member, found)
         }));
     }
-    let mut replies: Vec<(String, Vec<HealthWarning>)> = calls.join_all().await;
+    let mut replies: Vec<(String, MemberHealth)> = calls.join_all().await;
     replies.sort_by(|one, other| one.0.cmp(&other.0));
-    replies.into_iter().flat_map(|(_, found)| found).collect()
+    let (found, options): (Vec<_>, Vec<_>) =
+        replies.into_iter().map(|(member, reply)| (reply.warnings, (member, reply.nbd_options))).unzip();
+    found.into_iter().flatten().chain(nbd_options::warnings(&options)).collect()
 }
 
 /// The warnings about the cluster, at most `age_max` old. `None` if no manager runs.

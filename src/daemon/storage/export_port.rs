@@ -1,0 +1,215 @@
+//! The port on which this node serves the exports of `shimai volume export`.
+//!
+//! Every host of an exported volume listens, so a failover does not wait for the port. Other nodes keep it closed.
+//!
+//! Not here: what a client may do with a volume (`resources::clients`, `engine::nbd`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::node::Node;
+use crate::cluster::report::health::HealthWarning;
+use crate::cluster::state::ClusterState;
+use crate::daemon::host::membership;
+use crate::daemon::resources::clients;
+use crate::engine::shared_port::{ExportSource, SharedPort, Sources};
+use crate::engine::{EngineError, NbdTls, fingerprint};
+use crate::io::task::{spawn, spawn_blocking};
+use crate::manager::joining::IdentityError;
+use crate::manager::{Manager, export_tls};
+
+/// The topic of the member call that waits until a change of exports is in effect. The question is a volume and a catalog version.
+pub(in crate::daemon) const TOPIC: &str = "export-state";
+
+/// How long that call waits.
+pub(in crate::daemon) const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The pause before a port that could not be opened is tried again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Why this node does not listen for the clients of an export.
+#[derive(Debug, thiserror::Error)]
+enum ListenError {
+    #[error(transparent)]
+    Socket(#[from] EngineError),
+    #[error(transparent)]
+    Certificate(#[from] IdentityError),
+    #[error(transparent)]
+    Interrupted(#[from] tokio::task::JoinError),
+}
+
+/// This node's listeners for exports.
+#[derive(Debug, Default)]
+pub(in crate::daemon) struct ExportPorts {
+    listeners: Mutex<Listeners>,
+    /// The last failure to open a port, while it lasts.
+    problem: watch::Sender<Option<String>>,
+}
+
+#[derive(Debug, Default)]
+struct Listeners {
+    /// The TLS configuration, after the hosts for which its certificate is valid.
+    tls: Option<(BTreeSet<String>, watch::Sender<Arc<ServerConfig>>)>,
+    tasks: BTreeMap<SocketAddr, JoinHandle<()>>,
+}
+
+/// What the exports in the catalog need of one node.
+#[derive(Debug, Default)]
+struct Needs {
+    addresses: BTreeSet<SocketAddr>,
+    /// The IP addresses and DNS names by which clients may reach the node.
+    hosts: BTreeSet<String>,
+}
+
+impl Needs {
+    fn of(state: &ClusterState, node: &str) -> Self {
+        let own = state.members.get(node).map_or(&[][..], |member| &member.addresses);
+        let mut needs = Self::default();
+        for volume in state.catalog().volumes.values().filter(|volume| volume.host(node).is_some()) {
+            for export in volume.exports.values() {
+                let chosen = export.address.as_ref().and_then(|address| address.parse::<IpAddr>().ok());
+                for ip in own.iter().map(SocketAddr::ip).chain(volume.virtual_ip()).chain(chosen) {
+                    needs.hosts.insert(ip.to_string());
+                    needs.addresses.insert(SocketAddr::new(listen_address(own, ip), export.port));
+                }
+                needs.hosts.extend(export.address.clone());
+            }
+        }
+        needs
+    }
+}
+
+/// Where a member with the addresses `own` listens for connections to `ip`. Members on loopback addresses share one machine.
+fn listen_address(own: &[SocketAddr], ip: IpAddr) -> IpAddr {
+    match own.first().map(SocketAddr::ip) {
+        Some(first) if first.is_loopback() => first,
+        _ if ip.is_ipv4() => Ipv4Addr::UNSPECIFIED.into(),
+        _ => Ipv6Addr::UNSPECIFIED.into(),
+    }
+}
+
+impl Listeners {
+    /// Closes the ports that are not needed, and opens as many of the others as it can.
+    async fn update(&mut self, node: &Arc<Node>, needs: Needs) -> Result<(), ListenError> {
+        self.tasks.iter().filter(|(address, _)| !needs.addresses.contains(*address)).for_each(|(_, task)| task.abort());
+        self.tasks.retain(|address, _| needs.addresses.contains(address));
+        if needs.addresses.is_empty() {
+            self.tls = None;
+            return Ok(());
+        }
+        let tls =
+            NbdTls { config: self.config_for(node, needs.hosts).await?, is_required: true, allowed: Arc::new([]) };
+        let missing: Vec<_> = needs.addresses.into_iter().filter(|address| !self.tasks.contains_key(address)).collect();
+        let mut result = Ok(());
+        for address in missing {
+            let node = Arc::downgrade(node);
+            let sources: Sources = Arc::new(move |certificate| exported_to(&node, certificate).unwrap_or_default());
+            match SharedPort::open_for_exports(address) {
+                Ok(port) => drop(self.tasks.insert(address, spawn(port.serve(Some(tls.clone()), sources)))),
+                Err(error) => result = Err(error.into()),
+            }
+        }
+        result
+    }
+
+    /// Subscribes to the TLS configuration, after it has got a new certificate if the hosts have changed.
+    async fn config_for(
+        &mut self,
+        node: &Node,
+        hosts: BTreeSet<String>,
+    ) -> Result<watch::Receiver<Arc<ServerConfig>>, ListenError> {
+        if let Some((_, sender)) = self.tls.as_ref().filter(|(known, _)| *known == hosts) {
+            return Ok(sender.subscribe());
+        }
+        let (directory, names) = (membership::directory(node), Vec::from_iter(hosts.clone()));
+        let config = spawn_blocking(move || export_tls::server_config(&directory, names)).await??;
+        let sender = self.tls.take().map_or_else(|| watch::Sender::new(Arc::clone(&config)), |(_, sender)| sender);
+        sender.send_replace(config);
+        Ok(self.tls.insert((hosts, sender)).1.subscribe())
+    }
+}
+
+/// The running volumes that are exported to a certificate. Other clients never reach the thread of a resource.
+fn exported_to(node: &Weak<Node>, certificate: Option<&CertificateDer<'static>>) -> Option<Vec<ExportSource>> {
+    let (node, fingerprint) = (node.upgrade()?, fingerprint(certificate?));
+    let state = node.try_manager()?.consensus().latest();
+    let volumes = state.catalog().volumes.iter().filter(|(_, volume)| {
+        volume.host(node.name()).is_some() && volume.exports.values().any(|export| export.fingerprint == fingerprint)
+    });
+    Some(volumes.filter_map(|(name, _)| Some(node.find(name)?.export_source())).collect())
+}
+
+/// Makes the listeners match the latest state, or closes them if there is no manager. Returns the problem, if there is one.
+async fn reconcile(node: &Arc<Node>, manager: Option<Arc<Manager>>) -> Option<String> {
+    let mut listeners = node.export_ports.listeners.lock().await;
+    let needs = manager.map(|manager| Needs::of(&manager.consensus().latest(), node.name())).unwrap_or_default();
+    let failure = listeners.update(node, needs).await.err();
+    let problem = failure.map(|error| format!("{} cannot serve exports: {error}", node.name()));
+    if node.export_ports.problem.send_replace(problem.clone()) != problem {
+        problem.iter().for_each(|problem| tracing::error!("{problem}"));
+    }
+    problem
+}
+
+/// Keeps the port open while the catalog needs it, until the manager ends.
+pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
+    let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
+    while let Some((node, manager)) = node.upgrade().zip(manager.upgrade()) {
+        let has_problem = reconcile(&node, Some(manager)).await.is_some();
+        drop(node);
+        tokio::select! {
+            result = states.changed() => if result.is_err() { break },
+            () = sleep(RETRY_DELAY), if has_problem => {}
+        }
+    }
+    if let Some(node) = node.upgrade() {
+        let successor = node.manager.read().await.clone();
+        reconcile(&node, successor).await;
+    }
+}
+
+/// The health warning about a port that cannot be opened.
+pub(in crate::daemon) fn warning(node: &Node) -> Option<HealthWarning> {
+    let (problem, own) = (node.export_ports.problem.borrow().clone()?, node.name());
+    let rule = "the clients of an export cannot connect while this node is Primary";
+    Some(HealthWarning::new(own, problem, rule, "shimai help volume export    (--port chooses another port)"))
+}
+
+/// A host's reply to [`TOPIC`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::daemon) struct ExportState {
+    /// Whether the host has the change, and all requests of the revoked connections have ended.
+    pub(in crate::daemon) is_applied: bool,
+    /// The number of connections that may write.
+    pub(in crate::daemon) writers: usize,
+    /// Why the host does not listen.
+    pub(in crate::daemon) problem: Option<String>,
+}
+
+/// Waits until the exports that a volume has in the catalog `version` are in effect on this node.
+pub(in crate::daemon) async fn local_state(node: &Arc<Node>, name: &str, version: u64) -> ExportState {
+    let deadline = Instant::now() + APPLY_TIMEOUT;
+    while Instant::now() < deadline {
+        if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog().version >= version) {
+            clients::apply_rules(node, &manager, Some(name));
+            let registry = clients::registry(node, name).unwrap_or_default();
+            if registry.revoked_connections().is_empty() {
+                let problem = reconcile(node, Some(manager)).await;
+                return ExportState { is_applied: true, writers: registry.export_writer_count(), problem };
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    ExportState::default()
+}
