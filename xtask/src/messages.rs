@@ -37,6 +37,7 @@ const EXCLUDED_MODULES: &[&str] = &[
     "config/sample",
     "watch/runbook",
     // These write to the log or the network.
+    "api/http",
     "daemon/host/arguments",
     "daemon/host/otlp",
     "daemon/transport/http",

@@ -11,6 +11,7 @@
 pub mod action;
 mod client;
 mod error;
+pub mod http;
 mod id;
 mod notice;
 mod reply;

@@ -30,7 +30,7 @@ const FORBIDDEN: [(&str, &str); 5] = [
 const REBUILD_AFTER: &str = "rebuild-after";
 
 /// The option of the catalog that lets network clients write to a volume that the cluster mounts.
-const NETWORK_WRITES: &str = "allow-network-writes";
+pub(in crate::daemon) const NETWORK_WRITES: &str = "allow-network-writes";
 
 /// Returns the `.res` text of a volume that has copies.
 pub(in crate::daemon) fn render(state: &ClusterState, name: &str, volume: &Volume) -> String {

@@ -1,0 +1,186 @@
+//! The table of routes.
+//!
+//! A route accepts only the fields that it lists, so a new field does not reach the network by accident. A field that names a program or
+//! a path is `local`: whoever chooses where the daemon mounts or writes a volume's data can run programs as that daemon.
+
+use schemars::{JsonSchema, SchemaGenerator};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{Names, Route, request_schema};
+use crate::view::{
+    HealthView, List, MemberView, OperationView, PoolView, ScheduleView, SnapshotView, StorageView, VolumeView,
+};
+use crate::{Action as A, Change, ChangeOptions, Request as R, Selection};
+
+pub(super) fn all() -> Vec<Route> {
+    [cluster(), pools(), volumes(), copies(), snapshots(), schedules()].into_iter().flatten().collect()
+}
+
+fn cluster() -> Vec<Route> {
+    vec![
+        query::<_, HealthView>("/v1/health", |_: Selection| R::Health)
+            .named("GetHealth", "Returns the health of the cluster."),
+        query::<_, StorageView>("/v1/watch", R::Watch).optional(&["after", "wait-seconds"]),
+        list::<MemberView>("/v1/nodes", R::Nodes).named("ListNodes", "Lists the members."),
+        item::<MemberView>("/v1/nodes/{node}", R::Nodes).named("GetNode", "Returns one member."),
+        change("POST", "/v1/nodes/{node}/evacuate", A::EvacuateNode),
+        list::<OperationView>("/v1/operations", R::Operations)
+            .named("ListOperations", "Lists the running and the recent operations.")
+            .optional(&["volume"]),
+        query::<_, OperationView>("/v1/operations/{id}", R::Operation)
+            .named("GetOperation", "Returns one operation.")
+            .optional(&["wait"]),
+        change("POST", "/v1/operations/{id}/cancel", A::CancelOperation),
+    ]
+}
+
+fn pools() -> Vec<Route> {
+    vec![
+        list::<PoolView>("/v1/pools", R::Pools).named("ListPools", "Lists the pools on each node."),
+        list::<PoolView>("/v1/pools/{name}", R::Pools).named("GetPool", "Returns one pool on each of its nodes."),
+        change("POST", "/v1/pools", A::CreatePool)
+            .required(&["name", "kind"])
+            .optional(&["nodes"])
+            .options(&["if-not-exists"]),
+        change("DELETE", "/v1/pools/{name}", A::DeletePool),
+    ]
+}
+
+fn volumes() -> Vec<Route> {
+    vec![
+        list::<VolumeView>("/v1/volumes", R::Volumes).named("ListVolumes", "Lists the volumes.").optional(&["labels"]),
+        item::<VolumeView>("/v1/volumes/{volume}", R::Volumes).named("GetVolume", "Returns one volume with its users."),
+        change("POST", "/v1/volumes", A::CreateVolume)
+            .required(&["name"])
+            .optional(&["size", "source", "pool", "nodes", "copies", "multi-copy", "vip", "options", "labels"])
+            .local(&["mount", "fs"])
+            .options(&["if-not-exists", "snapshot-id"]),
+        change("PATCH", "/v1/volumes/{volume}", A::SetVolume).optional(&["options", "labels"]),
+        change("DELETE", "/v1/volumes/{volume}", A::DeleteVolume).optional(&["keep-disks", "force"]),
+        change("POST", "/v1/volumes/{volume}/grow", A::GrowVolume).required(&["size"]),
+        change("POST", "/v1/volumes/{volume}/adopt", A::AdoptVolume).optional(&["pool"]).options(&["if-not-exists"]),
+        change("POST", "/v1/volumes/{volume}/convert", A::ConvertVolume).required(&["multi-copy"]),
+    ]
+}
+
+fn copies() -> Vec<Route> {
+    vec![
+        change("POST", "/v1/volumes/{volume}/copies", A::AddCopy)
+            .required(&["node"])
+            .optional(&["pool", "asynchronous", "diskless", "site-of", "replaces"])
+            // The other copies would send the volume's data to this address.
+            .local(&["address"])
+            .options(&["if-not-exists"]),
+        change("DELETE", "/v1/volumes/{volume}/copies/{node}", A::RemoveCopy),
+        change("POST", "/v1/volumes/{volume}/copies/{node}/replace-disk", A::ReplaceDisk).optional(&["pool"]),
+        change("POST", "/v1/volumes/{volume}/move-site", A::MoveSite).required(&["node"]),
+    ]
+}
+
+fn snapshots() -> Vec<Route> {
+    vec![
+        list::<SnapshotView>("/v1/snapshots", R::Snapshots)
+            .named("ListSnapshots", "Lists the snapshots of all volumes.")
+            .optional(&["labels"]),
+        list::<SnapshotView>("/v1/volumes/{volume}/snapshots", R::Snapshots)
+            .named("ListVolumeSnapshots", "Lists the snapshots of one volume.")
+            .optional(&["labels"]),
+        item::<SnapshotView>("/v1/volumes/{volume}/snapshots/{snapshot}", R::Snapshots)
+            .named("GetSnapshot", "Returns one snapshot."),
+        change("POST", "/v1/volumes/{volume}/snapshots", A::CreateSnapshot)
+            .required(&["snapshot"])
+            .optional(&["labels"])
+            .options(&["if-not-exists"]),
+        change("DELETE", "/v1/volumes/{volume}/snapshots/{snapshot}", A::DeleteSnapshot).options(&["snapshot-id"]),
+        change("POST", "/v1/volumes/{volume}/snapshots/{snapshot}/rollback", A::Rollback)
+            .optional(&["force"])
+            .options(&["snapshot-id"]),
+    ]
+}
+
+fn schedules() -> Vec<Route> {
+    vec![
+        list::<ScheduleView>("/v1/schedules", R::Schedules)
+            .named("ListSchedules", "Lists the schedules.")
+            .optional(&["volume"]),
+        item::<ScheduleView>("/v1/volumes/{volume}/schedules/{job}", R::Schedules)
+            .named("GetSchedule", "Returns one schedule."),
+        change("PUT", "/v1/volumes/{volume}/schedules/{job}", A::SetSchedule)
+            .optional(&["every-seconds", "keep"])
+            .local(&["directory"])
+            .options(&["if-not-exists"]),
+        change("DELETE", "/v1/volumes/{volume}/schedules/{job}", A::DeleteSchedule),
+    ]
+}
+
+/// A route with the name and the description of its request type `T`, whose reply is a `V`.
+fn route<T: JsonSchema + DeserializeOwned, V: JsonSchema>(
+    method: &'static str,
+    path: &'static str,
+    request: impl Fn(T, ChangeOptions) -> R + Send + Sync + 'static,
+) -> Route {
+    let schema = request_schema::<T>();
+    Route {
+        method,
+        path,
+        name: T::schema_name().into_owned(),
+        summary: schema["description"].as_str().unwrap_or_default().to_owned(),
+        fields: schema["properties"].as_object().cloned().unwrap_or_default(),
+        required: &[],
+        optional: &[],
+        local: &[],
+        options: Vec::new(),
+        is_item: false,
+        construct: Box::new(move |fields, options| {
+            Ok(request(serde_json::from_value(Value::Object(fields))?, options))
+        }),
+        reply_schema: SchemaGenerator::subschema_for::<V>,
+    }
+}
+
+fn query<T: JsonSchema + DeserializeOwned + 'static, V: JsonSchema>(path: &'static str, request: fn(T) -> R) -> Route {
+    route::<T, V>("GET", path, move |fields, _| request(fields))
+}
+
+fn list<V: JsonSchema>(path: &'static str, request: fn(Selection) -> R) -> Route {
+    query::<_, List<V>>(path, request)
+}
+
+fn item<V: JsonSchema>(path: &'static str, request: fn(Selection) -> R) -> Route {
+    Route { is_item: true, ..query::<_, V>(path, request) }
+}
+
+fn change<T: JsonSchema + DeserializeOwned + 'static>(
+    method: &'static str,
+    path: &'static str,
+    action: fn(T) -> A,
+) -> Route {
+    route::<T, Change>(method, path, move |fields, options| R::change(action(fields), options))
+        .options(&["no-wait"])
+        .options(if method == "DELETE" { &["if-exists"] } else { &[] })
+        .options(if path.contains("{volume}") { &["volume-id"] } else { &[] })
+}
+
+impl Route {
+    fn named(self, name: &str, summary: &str) -> Self {
+        Self { name: name.into(), summary: summary.into(), ..self }
+    }
+
+    fn required(self, required: Names) -> Self {
+        Self { required, ..self }
+    }
+
+    fn optional(self, optional: Names) -> Self {
+        Self { optional, ..self }
+    }
+
+    fn local(self, local: Names) -> Self {
+        Self { local, ..self }
+    }
+
+    fn options(mut self, options: Names) -> Self {
+        self.options.extend(options);
+        self
+    }
+}
