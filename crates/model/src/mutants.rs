@@ -270,6 +270,16 @@ pub enum Mutant {
     CutOffPrimaryKeepsRole = 238,
     /// A node offers to take over from a cut-off Primary without reaching any copy.
     HandOverWithoutReach = 239,
+    /// A plan can demote the node that has a volume attached.
+    AttachmentPinsNothing = 260,
+    /// An attachment stays when another node gets the grant.
+    AttachmentOutlivesGrant = 261,
+    /// A transaction from before another node's grant still applies, with its attachment.
+    LateEntryRestoresAttachment = 262,
+    /// A node obeys a demotion that was planned before it got an attachment.
+    LateDemotionOfAttachedVolume = 263,
+    /// The role does not move to the node of a new attachment.
+    AttachmentAttractsNoRole = 264,
 }
 
 impl Mutant {

@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 
 use super::advance::{new_copy, node_list, undo};
+use super::attachments::unused_host;
 use super::change::prepared;
 use super::change_copies::add_host;
 use super::copy_health::good_copies;
@@ -28,8 +29,8 @@ use shimai_model::copies::CopySet;
 
 /// A change of a multi-copy volume that the leader has to commit.
 enum DueChange<'a> {
-    /// The set with its new minimums.
-    Minimums(CopySet),
+    /// The set with its new minimums, or with an unused diskless host as leaving.
+    Set(CopySet),
     /// A leaving copy is in the in-sync set, and no holder could drop it.
     Uncount(&'a str),
     /// A leaving host is no longer needed.
@@ -47,7 +48,7 @@ pub fn advance_copies(edit: &mut Edit<'_>) {
     let state = edit.state;
     for (name, volume) in &state.catalog().volumes {
         match due_change(state, name, volume) {
-            Some(DueChange::Minimums(set)) => edit.change_grant(name, GrantChange::SetCopies { set }),
+            Some(DueChange::Set(set)) => edit.change_grant(name, GrantChange::SetCopies { set }),
             Some(DueChange::Uncount(node)) => edit.change_grant(name, GrantChange::Uncount { node: node.into() }),
             Some(DueChange::Remove(node)) if resources::is_managed(&edit.configuration(), name, volume) => {
                 let mut operation = new_operation(edit, OperationKind::RemoveCopy, volume.size);
@@ -61,9 +62,12 @@ pub fn advance_copies(edit: &mut Edit<'_>) {
 
 fn due_change<'a>(state: &'a ClusterState, name: &str, volume: &Volume) -> Option<DueChange<'a>> {
     let set = copy_set(state, name).filter(|_| !volume.copies.is_empty())?;
-    let updated = with_current_minimums(state, name, volume, set);
+    let mut updated = with_current_minimums(state, name, volume, set);
+    if let Some(host) = unused_host(state, name, volume).and_then(|node| updated.hosts.get_mut(node)) {
+        host.is_leaving = true;
+    }
     if updated != *set {
-        return Some(DueChange::Minimums(updated));
+        return Some(DueChange::Set(updated));
     }
     let mut leaving = set.hosts.keys().map(String::as_str).filter(|node| is_leaving(state, name, node)).peekable();
     leaving.peek()?;
@@ -133,6 +137,7 @@ pub(super) fn advance_remove(edit: &mut Edit<'_>, name: &str, mut volume: Volume
         return undo(edit, name, node, &reason);
     }
     volume.diskless_hosts.remove(node);
+    volume.temporary_hosts.remove(node);
     if let Some(copy) = volume.copies.remove(node) {
         edit.discard(node, copy.disk);
     }

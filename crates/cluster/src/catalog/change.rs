@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::advance::{advance, replaced_copy, undo};
+use super::attachments::check_not_attached;
 use super::change_copies::will_leave;
 use super::copy_health::{can_spare, has_disk_problem, has_other_good_copy};
 use super::copy_set::last_forced_epoch;
@@ -295,6 +296,8 @@ fn successor(edit: &mut Edit<'_>, name: &str, pool: &str, copy: &VolumeCopy, sou
 }
 
 pub(super) fn begin(edit: &mut Edit<'_>, name: &str, operation: Operation) -> Result<u64, CatalogError> {
+    let stops_on = |node: &str| operation.kind != OperationKind::Grow && operation.nodes.contains_key(node);
+    check_not_attached(edit.state, name, |node| operation.kind.replaces_data() || stops_on(node))?;
     let (id, volume) = (operation.id, edit.volume(name)?);
     (volume.operation, volume.failure) = (Some(operation), None);
     Ok(id)

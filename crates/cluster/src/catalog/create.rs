@@ -293,7 +293,11 @@ pub(super) fn room_for_disk(bytes: u64) -> u64 {
     bytes + bytes / 8192 + (1 << 20)
 }
 
-fn new_mount(request: &NewVolume, size: u64, source: Option<&Volume>) -> Result<Option<Mount>, CatalogError> {
+pub(super) fn new_mount(
+    request: &NewVolume,
+    size: u64,
+    source: Option<&Volume>,
+) -> Result<Option<Mount>, CatalogError> {
     let Some(directory) = &request.mount else {
         return if request.fs.is_some() { Err(CatalogError::usage("--fs needs --mount DIR")) } else { Ok(None) };
     };
@@ -368,7 +372,7 @@ fn ip_of(vip: &str) -> Option<IpAddr> {
     vip.split('/').next()?.parse().ok()
 }
 
-fn check_address(edit: &Edit<'_>, configuration: &Configuration, vip: &str) -> Result<(), CatalogError> {
+pub(super) fn check_address(edit: &Edit<'_>, configuration: &Configuration, vip: &str) -> Result<(), CatalogError> {
     let parameters = BTreeMap::from([("address".to_owned(), vip.to_owned())]);
     VipParameters::parse(&parameters).map_err(|error| CatalogError::usage(format!("--vip: {error}")))?;
     let ip = ip_of(vip);
@@ -388,6 +392,20 @@ fn check_address(edit: &Edit<'_>, configuration: &Configuration, vip: &str) -> R
     }
 }
 
+pub(super) fn check_mount_point_is_free(
+    edit: &Edit<'_>,
+    configuration: &Configuration,
+    mount: &Mount,
+) -> Result<(), CatalogError> {
+    let is_same = |other: &str| other.trim_end_matches('/') == mount.directory;
+    let is_unmounted_rival = |it: &Volume| it.mount.as_ref().is_some_and(|it| is_same(&it.directory));
+    let pending = || edit.catalog.volumes.iter().find(|(_, it)| is_unmounted_rival(it)).map(|(name, _)| name.clone());
+    if let Some(owner) = pending().or_else(|| resources::service_with(configuration, "directory", is_same)) {
+        return Err(CatalogError::usage(format!("{} is the mount point of {owner} already", mount.directory)));
+    }
+    Ok(())
+}
+
 /// Checks that the cluster resources of a new volume can be created.
 fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume, copies: usize) -> Result<(), CatalogError> {
     let configuration = edit.configuration();
@@ -404,13 +422,7 @@ fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume, copies: usize) 
     }
     let mut commands = vec![resources::create_commands(name, volume, copies)];
     if let Some(mount) = &volume.mount {
-        let is_same = |other: &str| other.trim_end_matches('/') == mount.directory;
-        let is_unmounted_rival = |it: &Volume| it.mount.as_ref().is_some_and(|it| is_same(&it.directory));
-        let pending =
-            || edit.catalog.volumes.iter().find(|(_, it)| is_unmounted_rival(it)).map(|(name, _)| name.clone());
-        if let Some(owner) = pending().or_else(|| resources::service_with(&configuration, "directory", is_same)) {
-            return Err(CatalogError::usage(format!("{} is the mount point of {owner} already", mount.directory)));
-        }
+        check_mount_point_is_free(edit, &configuration, mount)?;
         commands.push(resources::mount_command(name, mount));
     }
     let trial = Edit::new(edit.state, edit.now, 0).configure(&commands.join("\n"), "");

@@ -15,6 +15,7 @@
 
 mod advance;
 mod advance_copies;
+mod attachments;
 mod change;
 mod change_copies;
 mod command;
@@ -32,6 +33,7 @@ mod pools;
 mod resources;
 mod resync_snapshots;
 mod schedules;
+mod services;
 mod size;
 mod snapshot_parts;
 mod snapshot_retention;
@@ -41,9 +43,14 @@ mod submission;
 #[cfg(test)]
 mod tests;
 mod users;
+mod writers;
 
 pub use advance::advance;
 pub use advance_copies::{advance_copies, has_due_copy_changes};
+pub use attachments::{
+    advance_attachments, attachable_epoch, check_move, end_attachment, has_due_attachment_changes, plan_attach,
+    plan_detach, record_device, refuse_detach,
+};
 pub use change::{plan_delete, plan_grow, plan_replace, plan_rollback, record_adoption};
 pub use change_copies::{
     check_site_is_known, choose_replacement, copy_pool, plan_add_copy, plan_convert, plan_move_site, plan_remove_copy,
@@ -64,7 +71,7 @@ pub use goals::{
 pub use interval::{format_interval, parse_interval};
 pub use labels::change_labels;
 pub use moves::move_objection;
-pub use placement::check_site_is_allowed;
+pub use placement::{check_configuration, check_site_is_allowed};
 pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
 pub use resources::{address_service, check_volumes_are_kept, mount_service, volume_service};
 pub use resync_snapshots::{begin_resync_snapshot, due_resync_snapshot, finish_resync, has_resync_to_finish};
@@ -72,6 +79,7 @@ pub use schedules::{
     changed_schedule, claim_job, claimed_by, delete_schedule, finish_job, job_name, job_runner, new_schedule, next_job,
     set_schedule,
 };
+pub use services::{VolumeContents, plan_address, plan_mount, plan_unmount, record_contents};
 pub use size::{format_size, parse_size};
 pub use snapshot_parts::{
     PartChange, PartPresence, change_parts, due_part_changes, nodes_moving_snapshots, record_transfer,
@@ -84,6 +92,8 @@ pub use snapshots::{
 };
 pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_of};
 pub use submission::{Repetition, Submission, Submitted, Target};
-pub use users::{VolumeMounts, active_services, begin_restore, check_no_failed_stop, contents_id, updated_clients};
+pub use users::{
+    VolumeMounts, active_services, begin_restore, check_no_failed_stop, contents_id, is_running, updated_clients,
+};
 
 pub use crate::state::catalog::*;

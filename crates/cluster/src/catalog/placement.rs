@@ -1,9 +1,13 @@
-//! Checks the site of a volume against the location constraints.
+//! Checks changes of volumes against the location constraints, and changes of the configuration against the attachments.
 
-use super::{CatalogError, copy_set, volume_service};
-use crate::scheduler::{Scheduler, effective};
+use super::writers::{Writer, check_new_services};
+use super::{CatalogError, copy_set, is_online, volume_service};
+use crate::configuration::score::Score;
+use crate::configuration::{Configuration, Location};
+use crate::scheduler::{Scheduler, bans, effective, pins, schedule};
 use crate::state::ClusterState;
-use crate::status::Timestamp;
+use crate::status::plan::{Action, Task};
+use crate::status::{Status, Timestamp};
 
 /// Refuses to change the site of a multi-copy volume to that of `node`, if location constraints ban its promotion on every host there.
 ///
@@ -11,14 +15,76 @@ use crate::status::Timestamp;
 /// The message names the constraint on `node`.
 pub fn check_site_is_allowed(state: &ClusterState, name: &str, node: &str, now: Timestamp) -> Result<(), CatalogError> {
     let Some(set) = copy_set(state, name).filter(|set| set.site_of(node) != Some(set.site)) else { return Ok(()) };
-    let configuration = effective::compiled(&effective::written(state));
-    let Some(service) = volume_service(&configuration, name) else { return Ok(()) };
-    let mut status = effective::status(state, true);
-    effective::add_cluster_attributes(&mut status, &state.name, None);
-    let scheduler = Scheduler::new(&configuration, &[], &status, now);
+    let Some(id) = promotion_ban(state, name, node, now) else { return Ok(()) };
     let mut hosts = set.hosts.keys().filter(|host| set.site_of(host) == set.site_of(node));
-    let are_all_banned = hosts.all(|host| scheduler.promotion_ban(&service, host).is_some());
-    let Some(id) = scheduler.promotion_ban(&service, node).filter(|_| are_all_banned) else { return Ok(()) };
+    if hosts.any(|host| promotion_ban(state, name, host, now).is_none()) {
+        return Ok(());
+    }
     let message = format!("cannot move {name} to the site of {node}: the constraint {id} forbids its promotion there");
     Err(CatalogError::new(message).next(format!("constraint remove {id}")))
+}
+
+/// The id of an operator's constraint that forbids the promotion of a volume on a node.
+pub(super) fn promotion_ban(state: &ClusterState, name: &str, node: &str, now: Timestamp) -> Option<String> {
+    let (configuration, status) = (effective::compiled(&effective::written(state)), status(state));
+    let service = volume_service(&configuration, name)?;
+    Scheduler::new(&configuration, &[], &status, now).promotion_ban(&service, node).map(str::to_owned)
+}
+
+fn status(state: &ClusterState) -> Status {
+    let mut status = effective::status(state, true);
+    effective::add_cluster_attributes(&mut status, &state.name, None);
+    status
+}
+
+/// Refuses a new configuration that would give a volume a second writer, or that asks to move or stop an attached volume. The
+/// scheduler would leave that volume where it is, and the operator would wait in vain.
+///
+/// # Errors
+/// The message names the volume and its writer.
+pub fn check_configuration(state: &ClusterState, after: &Configuration, now: Timestamp) -> Result<(), CatalogError> {
+    let volumes = &state.catalog().volumes;
+    if volumes.is_empty() {
+        return Ok(());
+    }
+    let before = effective::written(state);
+    check_new_services(state, &before, after)?;
+    let attached = volumes.iter().filter_map(|(name, volume)| Some((name, volume.attachment.as_ref()?)));
+    let attached: Vec<_> = attached.filter(|(_, it)| is_online(state, &it.node)).collect();
+    if attached.is_empty() {
+        return Ok(());
+    }
+    let known = demotions_without_pins(state, &before, now);
+    let mut demotions = demotions_without_pins(state, after, now);
+    demotions.retain(|it| !known.contains(it));
+    let is_new_move = |it: &&Location| it.is_temporary && it.score == Score::ALWAYS && !before.locations.contains(it);
+    let moves: Vec<&Location> = after.locations.iter().filter(is_new_move).collect();
+    let mut dependents = effective::dependents(&effective::compiled(after));
+    for (name, attachment) in attached {
+        let Some(service) = volume_service(after, name) else { continue };
+        let is_demoted = demotions.iter().any(|it| it.service == service && it.node == attachment.node);
+        let mut bound = dependents.remove(name).unwrap_or_default();
+        bound.push(service);
+        let mut moved = moves
+            .iter()
+            .filter(|it| it.node != attachment.node)
+            .flat_map(|it| effective::primitives(after, &it.service));
+        if is_demoted || moved.any(|it| bound.contains(&it)) {
+            return Err(Writer::Attachment(attachment).refusal(name));
+        }
+    }
+    Ok(())
+}
+
+/// The demotions that a configuration would cause if attachments only outweighed preferences.
+fn demotions_without_pins(state: &ClusterState, written: &Configuration, now: Timestamp) -> Vec<Action> {
+    let (mut configuration, mut status) = (effective::compiled(written), status(state));
+    bans::add_bans(&mut configuration, state);
+    let prefix = effective::promotion_limit_attribute("");
+    for (name, value) in status.nodes.values_mut().flat_map(|node| &mut node.attributes) {
+        if name.starts_with(&prefix) && value == pins::PINNED {
+            *value = pins::PROMOTED_FIRST.into();
+        }
+    }
+    schedule(&configuration, &status, now).actions.into_iter().filter(|action| action.task == Task::Demote).collect()
 }

@@ -48,10 +48,13 @@ pub fn check_volumes_are_kept(catalog: &Catalog, before: &Configuration, after: 
 /// The commands that create the volume's resource and its virtual IP.
 pub(super) fn create_commands(name: &str, volume: &Volume, copies: usize) -> String {
     let mut lines = vec![format!("resource create {name} volume promotable clone-max={copies}")];
-    let address =
-        |vip: &String| format!("resource create {} vip address={} --with {name}", address_service(name), quoted(vip));
-    lines.extend(volume.vip.as_ref().map(address));
+    lines.extend(volume.vip.as_ref().map(|vip| address_command(name, name, vip)));
     lines.join("\n")
+}
+
+/// The command that creates the virtual IP of the volume `name`, which the primitive `service` runs.
+pub(super) fn address_command(name: &str, service: &str, vip: &str) -> String {
+    format!("resource create {} vip address={} --with {service}", address_service(name), quoted(vip))
 }
 
 /// The command that sets the number of the volume's instances. `None` if they are not limited, or the limit is that already.

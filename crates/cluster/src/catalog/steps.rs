@@ -261,7 +261,7 @@ fn record_format(edit: &mut Edit<'_>, node: &str, name: &str) {
 pub fn begin_format(edit: &mut Edit<'_>, node: &str, volume: &str) -> Result<(), CatalogError> {
     let is_due =
         steps_in(edit.state, &edit.catalog, node, volume).iter().any(|step| matches!(step, Step::Format { .. }));
-    let mount = edit.volume(volume)?.mount.as_mut().filter(|_| is_due);
+    let mount = edit.volume(volume)?.mount.as_mut().filter(|mount| is_due && mount.check.is_none());
     let mount =
         mount.ok_or_else(|| CatalogError::new(format!("{volume} no longer needs a file system from {node}")))?;
     mount.format_attempt += 1;

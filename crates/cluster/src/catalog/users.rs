@@ -65,6 +65,7 @@ pub fn begin_restore(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError
     if let Some(operation) = &volume.operation {
         return Err(CatalogError::busy(name, operation.kind.command()));
     }
+    super::attachments::check_not_attached(edit.state, name, |_| true)?;
     replace_contents(edit, &mut volume);
     edit.catalog.volumes.insert(name.into(), volume);
     Ok(())
@@ -162,16 +163,21 @@ impl VolumeMounts {
         if volume.is_some_and(|volume| volume.allows_network_writes) {
             return Vec::new();
         }
-        let is_running = |service: &str| online_nodes(state).any(|(_, status)| may_run(status, service));
         let mounts = self
             .mounts
             .iter()
-            .filter(|(it, is_enabled)| it.resource == resource && (*is_enabled || is_running(&it.user)));
+            .filter(|(it, is_enabled)| it.resource == resource && (*is_enabled || is_running(state, &it.user)));
         let numbers = mounts.filter_map(|(it, _)| it.number.as_deref().map_or(Some(0), |number| number.parse().ok()));
         let is_formatting =
             volume.and_then(|it| it.mount.as_ref()).is_some_and(|it| it.state == MountState::Unformatted);
         numbers.chain(is_formatting.then_some(0)).collect()
     }
+}
+
+/// Whether a cluster resource may be running on an online node.
+#[must_use]
+pub fn is_running(state: &ClusterState, service: &str) -> bool {
+    online_nodes(state).any(|(_, status)| may_run(status, service))
 }
 
 fn online_nodes(state: &ClusterState) -> impl Iterator<Item = (&String, &NodeStatus)> {

@@ -44,6 +44,7 @@ mod event;
 mod leader;
 mod orders;
 mod outage;
+mod pins;
 mod planning;
 mod policy;
 mod poll_scope;
@@ -263,7 +264,7 @@ impl Controller {
             Event::Decided(resource) => self.drive_grants(LeaderEvent::Decided { resource }),
             Event::Renewal(renewal) => self.drive_grants(LeaderEvent::Renewal(renewal)),
             Event::Renewed(reply) => self.drive_holder(HolderEvent::Answer(reply)),
-            Event::Demand(request) => self.drive_executor(node::Event::Demand(request)),
+            Event::Demand(request) => self.on_request(request),
             Event::Declined(DeclinedStep { ticket, reason }) => {
                 self.drive_transition(transition::Event::Declined { ticket, reason })
             }

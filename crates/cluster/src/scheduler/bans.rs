@@ -50,11 +50,12 @@ fn ban_reason(state: &ClusterState, volume: &Volume, node: &str) -> Option<&'sta
     }
 }
 
-/// Whether a change of a volume's record can change its bans.
+/// Whether a change of a volume's record can change its bans or its pin.
 pub(crate) fn differs(before: Option<&Volume>, after: Option<&Volume>) -> bool {
     fn allowed(volume: Option<&Volume>) -> BTreeMap<&String, u64> {
         let copies = volume.into_iter().flat_map(|volume| volume.hosts().filter(|(node, _)| volume.may_run_on(node)));
         copies.map(|(node, copy)| (node, copy.member)).collect()
     }
-    allowed(before) != allowed(after)
+    let [old, new] = [before, after].map(|volume| Some(volume?.attachment.as_ref()?.id));
+    old != new || allowed(before) != allowed(after)
 }

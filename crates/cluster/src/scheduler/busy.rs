@@ -33,7 +33,7 @@ impl Scheduler<'_> {
         let mut standby_nodes = Vec::new();
         for node in self.nodes() {
             let refused = self.refused_stops.iter().filter(|(part, at)| *at == node && self.may_stay(*part, node));
-            let busy: Vec<PartIndex> = refused.map(|(part, _)| *part).collect();
+            let busy: Vec<PartIndex> = refused.map(|(part, _)| *part).chain(self.pinned_on(node)).collect();
             if busy.is_empty() {
                 continue;
             }
@@ -57,12 +57,16 @@ impl Scheduler<'_> {
             let has_role = self[*it].role == Role::Promoted || !self.can_be_promoted(*it);
             has_role && self.works_on(*it, node)
         };
+        self.can_keep_resources(node)
+            && self.works_on(part, node)
+            && uses.filter_map(|it| providers.get(&it.resource)).all(|it| self.parts_named(it).iter().any(serves))
+    }
+
+    pub(super) fn can_keep_resources(&self, node: NodeIndex) -> bool {
         self[node].is_online
             && !self[node].is_unclean
             && !self[node].is_shutting_down
             && (self.status.has_quorum || self.no_quorum_policy() == NoQuorum::Freeze)
-            && self.works_on(part, node)
-            && uses.filter_map(|it| providers.get(&it.resource)).all(|it| self.parts_named(it).iter().any(serves))
     }
 
     fn works_on(&self, part: PartIndex, node: NodeIndex) -> bool {
@@ -78,7 +82,7 @@ impl Scheduler<'_> {
         let mut kept = BTreeSet::new();
         for part in self.primitives() {
             if busy.contains(&part) {
-                self[part].stop_reason = Some(Reason::Blocked);
+                self[part].stop_reason = (!self.is_pinned(part)).then_some(Reason::Blocked);
             } else if !needed.contains(self[part].source.id.as_str()) || !self.works_on(part, node) {
                 continue;
             }

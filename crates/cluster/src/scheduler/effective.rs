@@ -35,7 +35,7 @@ pub const HOLDER_SCORE: &str = "1010";
 
 /// The promotion score of an in-sync replica whose daemon has restarted since it joined the set. It may lack unflushed
 /// writes.
-const RESTARTED_SCORE: &str = "10";
+pub(super) const RESTARTED_SCORE: &str = "10";
 
 /// The promotion score of the other in-sync replicas when one has restarted. Only a location score near INFINITY
 /// outweighs it.
@@ -48,7 +48,7 @@ pub const VETO_ATTRIBUTE: &str = "#veto";
 pub(crate) const OUT_OF_SYNC_SCORE: &str = "-INFINITY";
 
 /// The name of the derived node attribute that limits the promotion of a volume in a way that no location score outweighs.
-/// Its value is [`NEVER_PROMOTED`] or [`PROMOTED_LAST`].
+/// Its value is [`NEVER_PROMOTED`], [`PROMOTED_LAST`], or one of `pins`.
 pub(crate) fn promotion_limit_attribute(service: &str) -> String {
     format!("#promotion-limit-{service}")
 }
@@ -139,31 +139,33 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
                 node.attributes.insert(promotion_limit_attribute(&service), NEVER_PROMOTED.into());
             }
         }
-        if copies::set_scores(state, &mut status, &service, &resource) {
-            continue;
+        if !copies::set_scores(state, &mut status, &service, &resource) {
+            set_pair_scores(state, &mut status, &service, &resource);
         }
-        let Some(record) = state.grants.record(&resource) else { continue };
-        let has_restarted = record.counted.iter().any(|(name, in_sync)| Some(*in_sync) != state.start_of(name));
-        for (name, node) in &mut status.nodes {
-            let latest = state.start_of(name);
-            let score = match record.counted.get(name) {
-                None => OUT_OF_SYNC_SCORE,
-                Some(_) if node.attributes.contains_key(&diskless_attribute(&resource)) => OUT_OF_SYNC_SCORE,
-                Some(_) if latest.is_some() && record.unfit.get(name) == latest.as_ref() => OUT_OF_SYNC_SCORE,
-                Some(_) if latest.is_some_and(|latest| record.is_held_by(name, latest)) => HOLDER_SCORE,
-                Some(_) if node.attributes.contains_key(VETO_ATTRIBUTE) => OUT_OF_SYNC_SCORE,
-                Some(in_sync) if Some(*in_sync) == latest => IN_SYNC_SCORE,
-                Some(_) => RESTARTED_SCORE,
-            };
-            let score = if has_restarted && [HOLDER_SCORE, IN_SYNC_SCORE].contains(&score) {
-                NOT_RESTARTED_SCORE
-            } else {
-                score
-            };
-            node.attributes.insert(format!("master-{service}"), score.into());
-        }
+        super::pins::set_limit(state, &mut status, &service, &resource);
     }
     status
+}
+
+/// Sets the promotion scores of a resource under the two-copy rules.
+fn set_pair_scores(state: &ClusterState, status: &mut Status, service: &str, resource: &str) {
+    let Some(record) = state.grants.record(resource) else { return };
+    let has_restarted = record.counted.iter().any(|(name, in_sync)| Some(*in_sync) != state.start_of(name));
+    for (name, node) in &mut status.nodes {
+        let latest = state.start_of(name);
+        let score = match record.counted.get(name) {
+            None => OUT_OF_SYNC_SCORE,
+            Some(_) if node.attributes.contains_key(&diskless_attribute(resource)) => OUT_OF_SYNC_SCORE,
+            Some(_) if latest.is_some() && record.unfit.get(name) == latest.as_ref() => OUT_OF_SYNC_SCORE,
+            Some(_) if latest.is_some_and(|latest| record.is_held_by(name, latest)) => HOLDER_SCORE,
+            Some(_) if node.attributes.contains_key(VETO_ATTRIBUTE) => OUT_OF_SYNC_SCORE,
+            Some(in_sync) if Some(*in_sync) == latest => IN_SYNC_SCORE,
+            Some(_) => RESTARTED_SCORE,
+        };
+        let score =
+            if has_restarted && [HOLDER_SCORE, IN_SYNC_SCORE].contains(&score) { NOT_RESTARTED_SCORE } else { score };
+        node.attributes.insert(format!("master-{service}"), score.into());
+    }
 }
 
 /// Sets the node attributes `#is_dc` and `#cluster-name`, which rules can test.

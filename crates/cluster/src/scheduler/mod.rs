@@ -28,6 +28,7 @@ mod node_info;
 mod ordering;
 mod ordering_links;
 mod part;
+pub(crate) mod pins;
 mod placement;
 mod plan_builder;
 mod promotion;

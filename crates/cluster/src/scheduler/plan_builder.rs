@@ -83,7 +83,7 @@ impl Scheduler<'_> {
             let reason = match blocked_by {
                 Some(Some(first)) => Reason::Waits(self[first].name().into()),
                 Some(None) if self.no_quorum_policy() != NoQuorum::Ignore => Reason::NoQuorum,
-                _ if !self[part].is_managed => Reason::Unmanaged,
+                _ if !self[part].is_managed && !self.is_pinned(part) => Reason::Unmanaged,
                 _ => continue,
             };
             self[part].stop_reason.get_or_insert(reason);

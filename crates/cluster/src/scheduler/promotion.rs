@@ -8,6 +8,7 @@ use super::colocation::{ColocationEdge, MergeOptions};
 use super::effective::{NEVER_PROMOTED, PROMOTED_LAST, promotion_limit_attribute};
 use super::node_info::NodeIndex;
 use super::part::{PartIndex, PartKind};
+use super::pins::{PINNED, PROMOTED_FIRST};
 use crate::configuration::score::Score;
 use crate::configuration::{NoQuorum, Role};
 
@@ -240,13 +241,17 @@ impl Scheduler<'_> {
                 _ => priority,
             }
         };
+        let has_fixed = instances.iter().any(|instance| is_fixed(*instance));
         let mut order = instances;
         order.sort_by(|one, other| {
             let by_priority = rank(*other).cmp(&rank(*one));
             let by_role = self[*other].role.cmp(&self[*one].role);
             by_priority.then(by_role).then_with(|| self.compare_instances(*one, *other, &colocation_scores))
         });
-        order.sort_by_cached_key(|instance| self.has_promotion_limit(*instance, PROMOTED_LAST) && !is_fixed(*instance));
+        order.sort_by_cached_key(|instance| {
+            let has = |limit| self.has_promotion_limit(*instance, limit);
+            (has(PROMOTED_LAST) && !is_fixed(*instance), !(has(PINNED) || has(PROMOTED_FIRST) && !has_fixed))
+        });
         order.into_iter().map(|instance| (instance, rank(instance))).collect()
     }
 

@@ -357,7 +357,11 @@ impl ClusterState {
             Entry::Rewrite { charter: epoch, dead } => self.rewrite_voters(*epoch, dead.as_deref()),
             Entry::Grant { resource, entry } => {
                 let latest = |node: &str| self.members.get(node)?.incarnation;
-                Ok(self.grants.apply(by, resource, entry, latest)?)
+                self.grants.apply(by, resource, entry, latest)?;
+                if let grants::GrantEntry::Grant { grantee, .. } | grants::GrantEntry::Force { grantee, .. } = entry {
+                    catalog::end_at_foreign_grant(self, resource, &grantee.node);
+                }
+                Ok(())
             }
         }
     }

@@ -1,19 +1,22 @@
 //! The catalog's records in the cluster log, and how every member applies a change. [`crate::catalog`] decides the changes.
 
+mod attachment;
 mod error;
 mod export;
 mod requests;
 pub(crate) mod transaction;
 mod types;
 
+pub(super) use attachment::end_at_foreign_grant;
+pub use attachment::{Attachment, DetachRequest, attachment, pinned_node};
 pub use error::{CatalogError, check_name};
 pub use export::{EXPORT_PORT, VolumeExport};
 pub use requests::{Goal, RequestKey, RequestRecord};
 pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, SAFETY_LEVEL, can_apply};
 pub use types::{
-    Catalog, DEFAULT_POOL, Disk, DiskId, Failure, JobKind, Mount, MountState, Operation, OperationKind, Pool, PoolKind,
-    PoolUsage, Progress, SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotPart, SnapshotState, Source, Stage, StoppedDisk,
-    Tombstone, VOLUMES_MAX, Volume, VolumeClient, VolumeCopy,
+    Catalog, ContentsCheck, DEFAULT_POOL, Disk, DiskId, Failure, JobKind, Mount, MountState, Operation, OperationKind,
+    Pool, PoolKind, PoolUsage, Progress, SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotPart, SnapshotState, Source, Stage,
+    StoppedDisk, Tombstone, VOLUMES_MAX, Volume, VolumeClient, VolumeCopy,
 };
 
 use super::ClusterState;

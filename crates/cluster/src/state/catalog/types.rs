@@ -153,6 +153,12 @@ pub struct Volume {
     /// The hosts that can serve the volume without a copy, by node. Their disks are empty records.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub diskless_hosts: BTreeMap<String, VolumeCopy>,
+    /// The diskless hosts that were added for an attachment, and are removed when they have none.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub temporary_hosts: BTreeSet<String>,
+    /// The block device for which the volume is reserved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub attachment: Option<super::Attachment>,
     /// How long a node may be offline before the leader replaces its copy. `None` means no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rebuild_after_seconds: Option<u64>,
@@ -227,6 +233,22 @@ pub struct Mount {
     pub format_attempt: u32,
     /// The node that made the last attempt. Only that node may record the file system as created.
     pub formatted_by: Option<String>,
+    /// Set until the Primary has looked at the contents of a volume that got its mount later. No node formats it meanwhile.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check: Option<ContentsCheck>,
+}
+
+/// What an operator allows for the contents of a volume that gets a mount.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ContentsCheck {
+    /// The request's random id.
+    pub id: u64,
+    /// Whether a blank volume gets a file system.
+    pub may_format: bool,
+    /// Whether an existing file system may be of another type than [`Mount::fs`].
+    pub accepts_any_fs: bool,
 }
 
 /// The work that a file system still needs.

@@ -81,6 +81,12 @@ pub enum StorageKind {
     Exported,
     /// An export was removed. The detail is the client.
     Unexported,
+    /// A node has created the device of an attachment.
+    VolumeAttached,
+    /// An operator has ended an attachment.
+    VolumeDetached,
+    /// An attachment has ended with its device or with its node's lease.
+    AttachmentLost,
     /// An event that a later release reports.
     #[serde(other)]
     Unknown,
@@ -107,7 +113,7 @@ const fn kind_info(
 }
 
 #[rustfmt::skip]
-const KIND_INFO: [KindInfo; 33] = {
+const KIND_INFO: [KindInfo; 36] = {
     use {EventKind::{Failed, Started, Stopped}, StorageKind as S};
     [
         kind_info(S::DiskFailed, "disk-failed", Failed, "disk", "disk of {services} failed on {node}: {detail}"),
@@ -129,6 +135,9 @@ const KIND_INFO: [KindInfo; 33] = {
         kind_info(S::VolumeAdopted, "volume-adopted", Stopped, "adoption", "volume {services} adopted on {node}"),
         kind_info(S::OperationUndone, "operation-undone", Failed, "change", "change of volume {services} was undone: {detail}"),
         kind_info(S::DiskReplaced, "disk-replaced", Stopped, "disk replacement", "disk of {services} replaced on {node}"),
+        kind_info(S::VolumeAttached, "volume-attached", Started, "attachment", "volume {services} attached on {node}"),
+        kind_info(S::VolumeDetached, "volume-detached", Stopped, "attachment", "volume {services} detached from {node}"),
+        kind_info(S::AttachmentLost, "attachment-lost", Failed, "attachment", "attachment of {services} lost on {node}: {detail}"),
         kind_info(S::HostAdded, "host-added", Stopped, "host addition", "host {node} added to volume {services}"),
         kind_info(S::HostRemoved, "host-removed", Stopped, "host removal", "host {node} removed from volume {services}"),
         kind_info(S::Exported, "exported", Started, "export", "volume {services} exported to {detail}"),

@@ -1,0 +1,257 @@
+//! Plans `volume attach` and `volume detach`, and records what the attachment's node does about them.
+//!
+//! ```text
+//! requested ─▶ (a diskless host is added) ─▶ the node is promoted ─▶ it records its device ─▶ attached
+//! attached  ─▶ the node removes its device, or finds that it has failed ─▶ ended ─▶ (the diskless host is removed)
+//!           ─▶ another node gets the grant (`state::catalog`)            ─▶ ended
+//! ```
+//!
+//! Invariant: while an attachment has a device, no other node holds the grant, and no plan demotes its node (`scheduler::pins`).
+
+use super::change::{check_managed, idle_volume};
+use super::change_copies::will_leave;
+use super::create::{check_node, check_schedulable};
+use super::placement::promotion_ban;
+use super::writers::{Writer, WriterKind, check_new_writer};
+use super::{
+    Attachment, CatalogError, DetachRequest, Edit, Failure, NewCopy, NodeOffers, OperationKind, Volume, attachment,
+    copy_set, is_asynchronous, is_in_sync, is_online, pinned_node, plan_add_copy, volume_service,
+};
+use crate::scheduler::effective;
+use crate::state::ClusterState;
+use crate::state::timeline::StorageKind;
+use crate::status::code;
+use shimai_model::error_kind::ErrorKind;
+
+/// The longest owner: a Kubernetes namespace, a slash and the name of a pod.
+const OWNER_BYTES_MAX: usize = 320;
+
+/// Plans `volume attach`, and returns the id of the attachment. That is the existing one if it has the same node and owner.
+/// `offers` matter only if the node is no host yet.
+///
+/// # Errors
+/// The volume has another writer or is busy, or the node cannot become its Primary.
+pub fn plan_attach(
+    edit: &mut Edit<'_>,
+    name: &str,
+    (node, owner): (&str, Option<&str>),
+    offers: &NodeOffers,
+) -> Result<u64, CatalogError> {
+    owner.map_or(Ok(()), check_owner)?;
+    let volume = edit.catalog.volume(name)?.clone();
+    check_node(edit.state, node)?;
+    if let Some(existing) = &volume.attachment {
+        let is_ending =
+            existing.detach.is_some() || existing.device.is_some() && pinned_node(edit.state, name).is_none();
+        if existing.node == node && existing.owner.as_deref() == owner && !is_ending {
+            return Ok(existing.id);
+        }
+        return Err(CatalogError { is_transient: is_ending, ..Writer::Attachment(existing).refusal(name) });
+    }
+    check_new_writer(edit, name, WriterKind::Attachment)?;
+    check_can_serve(edit, name, node)?;
+    if volume.host(node).is_none() {
+        add_temporary_host(edit, name, node, offers)?;
+    }
+    edit.require_safety_level();
+    let (id, since, node, owner) = (edit.random(), edit.now, node.to_owned(), owner.map(str::to_owned));
+    let volume = edit.volume(name)?;
+    (volume.attachment, volume.failure) = (Some(Attachment { id, node, owner, since, ..Attachment::default() }), None);
+    Ok(id)
+}
+
+fn check_owner(owner: &str) -> Result<(), CatalogError> {
+    if (1..=OWNER_BYTES_MAX).contains(&owner.len()) && owner.chars().all(|c| c.is_ascii_graphic()) {
+        return Ok(());
+    }
+    Err(CatalogError::usage(format!("invalid owner: use 1 to {OWNER_BYTES_MAX} ASCII characters without spaces")))
+}
+
+fn add_temporary_host(edit: &mut Edit<'_>, name: &str, node: &str, offers: &NodeOffers) -> Result<(), CatalogError> {
+    // The host of the previous attachment is about to free its place.
+    let is_transient = !edit.catalog.volume(name)?.temporary_hosts.is_empty();
+    let request = NewCopy { node: node.into(), is_diskless: true, ..NewCopy::default() };
+    idle_volume(edit, name).map_err(transient)?;
+    plan_add_copy(edit, name, &request, offers)
+        .map_err(|error| if is_transient && error.is_usage { transient(error) } else { error })?;
+    edit.volume(name)?.temporary_hosts.insert(node.into());
+    Ok(())
+}
+
+fn transient(error: CatalogError) -> CatalogError {
+    CatalogError { is_transient: true, ..error }
+}
+
+/// Checks that the scheduler can make a node the Primary of a volume, once the node is a host.
+pub(super) fn check_can_serve(edit: &Edit<'_>, name: &str, node: &str) -> Result<(), CatalogError> {
+    let (state, volume, configuration) = (edit.state, edit.catalog.volume(name)?, edit.configuration());
+    let refuse = |message: String, next: String| Err(CatalogError::new(message).next(next));
+    let stopping = volume.operation.as_ref().filter(|it| it.kind != OperationKind::Grow);
+    if let Some(operation) = stopping.filter(|it| it.nodes.contains_key(node) || volume.copies.is_empty()) {
+        return Err(transient(CatalogError::busy(name, operation.kind.command())));
+    }
+    check_schedulable(state, &configuration, node)?;
+    check_managed(edit, name, volume)?;
+    if let Some(id) = volume_service(&configuration, name).and_then(|it| effective::disabled(&configuration, &it)) {
+        return refuse(format!("{name} is disabled, so no node serves it"), format!("resource enable {id}"));
+    }
+    if let Some(id) = promotion_ban(state, name, node, edit.now) {
+        let message = format!("{node} cannot serve {name}: the constraint {id} forbids its promotion there");
+        return refuse(message, format!("constraint remove {id}"));
+    }
+    if is_asynchronous(state, name, node) {
+        let message = format!("{node} cannot serve {name}: it is outside the serving site");
+        return refuse(message, format!("volume move-site {name} {node}"));
+    }
+    let message = if will_leave(state, name, node) {
+        format!("{node} is being removed from {name}; try again when that has finished")
+    } else if volume.copies.contains_key(node) && !is_in_sync(state, name, node) {
+        format!("the copy of {name} on {node} is not in sync; try again when its resync has finished")
+    } else {
+        return Ok(());
+    };
+    refuse(message, format!("why {name}")).map_err(transient)
+}
+
+/// Refuses a change that would take the role from the node of a volume's attachment, if `affects` accepts that node.
+pub(super) fn check_not_attached(
+    state: &ClusterState,
+    name: &str,
+    affects: impl FnOnce(&str) -> bool,
+) -> Result<(), CatalogError> {
+    let affected = attachment(state, name).filter(|it| affects(&it.node));
+    affected.map_or(Ok(()), |it| Err(Writer::Attachment(it).refusal(name)))
+}
+
+/// Plans `volume detach`, and returns the attachment with the request. `None` if the volume has no attachment with that node and
+/// owner, so that a late or repeated command cannot end that of the next user.
+///
+/// # Errors
+/// The volume does not exist.
+pub fn plan_detach(
+    edit: &mut Edit<'_>,
+    name: &str,
+    (node, owner): (Option<&str>, Option<&str>),
+    is_forced: bool,
+) -> Result<Option<Attachment>, CatalogError> {
+    let (id, volume) = (edit.random(), edit.volume(name)?);
+    let is_meant = |it: &&mut Attachment| {
+        node.is_none_or(|node| it.node == node) && owner.is_none_or(|owner| it.owner.as_deref() == Some(owner))
+    };
+    let Some(attachment) = volume.attachment.as_mut().filter(is_meant) else { return Ok(None) };
+    attachment.detach.get_or_insert(DetachRequest { id, is_forced }).is_forced |= is_forced;
+    volume.failure = None;
+    Ok(Some(attachment.clone()))
+}
+
+/// The epoch of the grant under which the node of an attachment may create its device. `None` until the scheduler knows that the
+/// node is Primary, and so keeps the role there.
+#[must_use]
+pub fn attachable_epoch(state: &ClusterState, name: &str) -> Option<u64> {
+    let node = &attachment(state, name)?.node;
+    let service = volume_service(state.configuration()?, name)?;
+    let records = state.status.nodes.get(node)?.history.get(&service)?;
+    let last = records.iter().rfind(|record| record.interval.is_zero()).filter(|record| record.is_answered)?;
+    let is_promoted =
+        matches!((last.operation.as_str(), last.code), ("promote", code::OK) | ("monitor", code::PROMOTED));
+    let record = state.grants.record(name)?;
+    (is_promoted && super::holder(state, name) == Some(node)).then_some(record.epoch)
+}
+
+/// Records the device that was created under the grant `epoch`. It has no effect after another grant, or if the attachment has ended.
+pub fn record_device(edit: &mut Edit<'_>, name: &str, id: u64, epoch: u64, device: &str) {
+    let is_current = attachable_epoch(edit.state, name) == Some(epoch);
+    let attachment = edit.catalog.volumes.get_mut(name).and_then(|volume| volume.attachment.as_mut());
+    let Some(attachment) = attachment.filter(|it| is_current && it.id == id && it.device.is_none()) else { return };
+    attachment.device = Some(device.into());
+    let node = attachment.node.clone();
+    edit.event(StorageKind::VolumeAttached, name, &node, "");
+}
+
+/// Records that the node keeps its device, unless the request has changed since.
+pub fn refuse_detach(edit: &mut Edit<'_>, name: &str, request: DetachRequest, reason: &str) {
+    let Some(volume) = edit.catalog.volumes.get_mut(name) else { return };
+    if volume.attachment.as_mut().and_then(|it| it.detach.take_if(|it| *it == request)).is_some() {
+        volume.failure = Some(Failure { operation: request.id, reason: reason.into() });
+    }
+}
+
+/// Ends the attachment `id`, whose device can no longer write. `failure` is the reason, unless an operator has asked for it.
+pub fn end_attachment(edit: &mut Edit<'_>, name: &str, id: u64, failure: Option<&str>) {
+    let Some(volume) = edit.catalog.volumes.get_mut(name) else { return };
+    let Some(Attachment { node, device, .. }) = volume.attachment.take_if(|it| it.id == id) else { return };
+    match (device, failure) {
+        (Some(_), Some(reason)) => edit.event(StorageKind::AttachmentLost, name, &node, reason),
+        (Some(_), None) => edit.event(StorageKind::VolumeDetached, name, &node, ""),
+        (None, Some(reason)) => volume.failure = Some(Failure { operation: id, reason: reason.into() }),
+        (None, None) => {}
+    }
+}
+
+/// Whether a node is a host of the volume, or an operation is adding it.
+fn will_be_host(volume: &Volume, node: &str) -> bool {
+    volume.host(node).is_some() || volume.operation.as_ref().is_some_and(|it| it.nodes.contains_key(node))
+}
+
+/// The id of an attachment that can no longer get a device, with the reason.
+fn hopeless(state: &ClusterState, volume: &Volume) -> Option<(u64, String)> {
+    let Attachment { id, node, .. } = volume.attachment.as_ref().filter(|it| it.device.is_none())?;
+    if !will_be_host(volume, node) {
+        let reason = volume.failure.as_ref().map(|failure| failure.reason.clone());
+        return Some((*id, reason.unwrap_or_else(|| format!("{node} was not added as a diskless host"))));
+    }
+    (!is_online(state, node)).then(|| (*id, format!("{node} went offline")))
+}
+
+/// Whether [`advance_attachments`] has anything to do.
+#[must_use]
+pub fn has_due_attachment_changes(state: &ClusterState) -> bool {
+    state.catalog().volumes.values().any(|volume| {
+        hopeless(state, volume).is_some() || volume.temporary_hosts.iter().any(|node| !will_be_host(volume, node))
+    })
+}
+
+/// Ends the attachments that cannot get a device, and forgets the temporary hosts that are gone. The leader calls it.
+pub fn advance_attachments(edit: &mut Edit<'_>) {
+    let mut ended = Vec::new();
+    for (name, volume) in &mut edit.catalog.volumes {
+        ended.extend(hopeless(edit.state, volume).map(|it| (name.clone(), it)));
+        let hosts = std::mem::take(&mut volume.temporary_hosts);
+        volume.temporary_hosts = hosts.into_iter().filter(|node| will_be_host(volume, node)).collect();
+    }
+    for (name, (id, reason)) in ended {
+        end_attachment(edit, &name, id, Some(&reason));
+    }
+}
+
+/// A diskless host that was added for an attachment which has ended, and that is not leaving yet.
+pub(super) fn unused_host<'a>(state: &ClusterState, name: &str, volume: &'a Volume) -> Option<&'a String> {
+    let set = copy_set(state, name)?;
+    volume.temporary_hosts.iter().find(|node| {
+        volume.attachment.as_ref().is_none_or(|it| it.node != **node)
+            && set.hosts.get(*node).is_some_and(|host| host.is_diskless && !host.is_leaving)
+    })
+}
+
+/// Checks `volume move`, and returns the id of the cluster resource to move. `None` if the node is the Primary already.
+///
+/// # Errors
+/// The volume is attached, or the node cannot become its Primary.
+pub fn check_move(edit: &Edit<'_>, name: &str, node: &str) -> Result<Option<String>, CatalogError> {
+    let volume = edit.catalog.volume(name)?;
+    check_node(edit.state, node)?;
+    if super::holder(edit.state, name) == Some(node) {
+        return Ok(None);
+    }
+    check_not_attached(edit.state, name, |_| true)?;
+    if volume.host(node).is_none() {
+        let message = format!("cannot move {name} to {node}, which has no copy of it; add a copy or a diskless host");
+        return Err(CatalogError::of(ErrorKind::Refused, message).next(format!("volume add-copy {name} {node}")));
+    }
+    check_can_serve(edit, name, node)?;
+    let configuration = edit.configuration();
+    let service = volume_service(&configuration, name).unwrap_or_else(|| name.to_owned());
+    Ok(Some(
+        crate::configuration::tree::root(&configuration.services, &service).map_or(service, |root| root.id.clone()),
+    ))
+}

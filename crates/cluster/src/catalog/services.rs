@@ -1,0 +1,158 @@
+//! Adds and removes the mount and the virtual IP of an existing volume.
+//!
+//! Such a volume may have data. So its Primary first looks at the contents, and creates a file system only if the operator has
+//! asked for one and the volume is blank.
+
+use super::change::{check_managed, idle_volume};
+use super::create::{check_address, check_mount_point_is_free, new_mount};
+use super::writers::{WriterKind, check_new_writer};
+use super::{
+    CatalogError, ContentsCheck, Edit, Failure, Mount, MountState, NewVolume, address_service, mount_service, resources,
+};
+use crate::configuration::dependencies::{Dependencies, ResourceIndex};
+use crate::configuration::tree;
+use crate::scheduler::{effective, volume_users};
+use shimai_model::error_kind::ErrorKind;
+
+/// What the Primary has found at the beginning of a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum VolumeContents {
+    /// Only zeroes.
+    Blank,
+    /// The signature of this file system or other format, as `blkid` names it.
+    Signature(String),
+    /// Other data.
+    Unknown,
+}
+
+/// Plans `volume set --mount`, and returns the id under which the volume records a failure. `None` if it has that mount already.
+///
+/// # Errors
+/// The request is invalid, or the volume has another mount or writer, or is busy.
+pub fn plan_mount(
+    edit: &mut Edit<'_>,
+    name: &str,
+    (directory, fs): (&str, Option<&str>),
+    may_format: bool,
+) -> Result<Option<u64>, CatalogError> {
+    let (volume, configuration) = (idle_volume(edit, name)?, edit.configuration());
+    let request = NewVolume { mount: Some(directory.into()), fs: fs.map(str::to_owned), ..NewVolume::default() };
+    // The smallest size is that of a new file system.
+    let mut mount = new_mount(&request, if may_format { volume.size } else { u64::MAX }, None)?.unwrap_or_default();
+    if let Some(existing) = &volume.mount {
+        if existing.directory == mount.directory && fs.is_none_or(|fs| fs == existing.fs) {
+            return Ok(existing.check.map(|check| check.id));
+        }
+        let message = format!("{name} has a mount at {} already; remove that first", existing.directory);
+        return Err(CatalogError::of(ErrorKind::Conflict, message).next(format!("volume set {name} --no-mount")));
+    }
+    if let Some(user) = volume_users::uses(&configuration).into_iter().find(|it| it.resource == name) {
+        let message = format!("cannot mount {name}: it is in use by the cluster resource {}", user.user);
+        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("resource delete {}", user.user)));
+    }
+    check_new_writer(edit, name, WriterKind::Service)?;
+    check_managed(edit, name, &volume)?;
+    check_mount_point_is_free(edit, &configuration, &mount)?;
+    Edit::new(edit.state, edit.now, 0).configure(&resources::mount_command(name, &mount), "")?;
+    edit.require_safety_level();
+    let id = edit.random();
+    mount.check = Some(ContentsCheck { id, may_format, accepts_any_fs: fs.is_none() });
+    let volume = edit.volume(name)?;
+    (volume.mount, volume.failure) = (Some(mount), None);
+    Ok(Some(id))
+}
+
+/// Records the result of the check `id`: the mount starts, the volume is formatted next, or the mount is given up.
+pub fn record_contents(edit: &mut Edit<'_>, name: &str, id: u64, contents: &VolumeContents) {
+    let Some(mut mount) = edit.catalog.volumes.get(name).and_then(|volume| volume.mount.clone()) else { return };
+    let Some(check) = mount.check.take().filter(|check| check.id == id) else { return };
+    let judged = judge_contents(name, mount, check, contents).and_then(|mount| {
+        if mount.state == MountState::Ready {
+            let command = resources::mount_command(name, &mount);
+            edit.configure(&command, &command)?;
+        }
+        Ok(mount)
+    });
+    let Ok(volume) = edit.volume(name) else { return };
+    volume.failure = judged.as_ref().err().map(|error| Failure { operation: id, reason: error.message.clone() });
+    volume.mount = judged.ok();
+}
+
+fn judge_contents(
+    name: &str,
+    mount: Mount,
+    check: ContentsCheck,
+    found: &VolumeContents,
+) -> Result<Mount, CatalogError> {
+    let is_wanted = |fs: &str| fs == mount.fs || check.accepts_any_fs && ["ext4", "xfs"].contains(&fs);
+    Err(CatalogError::new(match found {
+        VolumeContents::Blank if check.may_format => return Ok(mount),
+        VolumeContents::Signature(fs) if is_wanted(fs) => {
+            // The volume may be a clone, which XFS does not mount beside its source.
+            let options = (fs == "xfs").then(|| "nouuid".to_owned());
+            return Ok(Mount { fs: fs.clone(), options, state: MountState::Ready, ..mount });
+        }
+        VolumeContents::Blank => format!("cannot mount {name}: it has no file system; add --mkfs to create one"),
+        VolumeContents::Signature(found) => format!("cannot mount {name}: it contains {found}, and not {}", mount.fs),
+        VolumeContents::Unknown => format!(
+            "cannot mount {name}: it has data but no file system; to overwrite that, run mkfs on the device of `shimai volume attach {name}`"
+        ),
+    }))
+}
+
+/// Plans `volume set --no-mount`. The file system stays on the volume.
+///
+/// # Errors
+/// Another cluster resource needs the mount, or the volume is busy or cannot be stopped.
+pub fn plan_unmount(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError> {
+    if edit.volume(name)?.mount.is_some() {
+        delete_service(edit, name, &mount_service(name))?;
+        edit.volume(name)?.mount = None;
+    }
+    Ok(())
+}
+
+/// Plans `volume set --vip`, or `--no-vip` if `address` is `None`.
+///
+/// # Errors
+/// The address is invalid or taken, another cluster resource needs the old one, or the volume is busy.
+pub fn plan_address(edit: &mut Edit<'_>, name: &str, address: Option<&str>) -> Result<(), CatalogError> {
+    match (edit.volume(name)?.vip.clone(), address) {
+        (old, new) if old.as_deref() == new => return Ok(()),
+        (_, None) => delete_service(edit, name, &address_service(name))?,
+        (Some(old), Some(_)) => {
+            let message = format!("{name} has the address {old} already; remove that first");
+            return Err(CatalogError::of(ErrorKind::Conflict, message).next(format!("volume set {name} --no-vip")));
+        }
+        (None, Some(new)) => {
+            let configuration = edit.configuration();
+            check_managed(edit, name, &idle_volume(edit, name)?)?;
+            check_address(edit, &configuration, new)?;
+            let service = resources::volume_service(&configuration, name).unwrap_or_else(|| name.to_owned());
+            let command = resources::address_command(name, &service, new);
+            edit.configure(&command, &command)?;
+        }
+    }
+    edit.volume(name)?.vip = address.map(str::to_owned);
+    Ok(())
+}
+
+/// Deletes one of the volume's own cluster resources, unless an operator has deleted or changed it.
+fn delete_service(edit: &mut Edit<'_>, name: &str, id: &str) -> Result<(), CatalogError> {
+    let (volume, written) = (idle_volume(edit, name)?, edit.configuration());
+    if !resources::own_services(&written, name, &volume).iter().any(|own| own == id) {
+        return Ok(());
+    }
+    check_managed(edit, name, &volume)?;
+    let compiled = effective::compiled(&written);
+    let index = ResourceIndex::of(&compiled);
+    let graphs = [Dependencies::of_orders(&compiled, &index), Dependencies::of_colocations(&compiled, &index)];
+    let mut others = tree::all(&compiled.services).into_iter().map(|it| it.id.as_str()).filter(|other| *other != id);
+    if let Some(user) = others.find(|other| graphs.iter().any(|graph| graph.needed_by(&[*other]).contains(id))) {
+        let message = format!("cannot remove {id}: the cluster resource {user} depends on it");
+        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("resource delete {user}")));
+    }
+    let command = format!("resource delete {id}");
+    edit.configure(&command, &command)
+}
