@@ -226,6 +226,10 @@ impl Manager {
         if let Some(before) = state.configuration().filter(|_| state.revision() == from) {
             shimai_cluster::catalog::check_volumes_are_kept(state.catalog(), before, &change.configuration)
                 .map_err(AdminError::Unfit)?;
+            shimai_cluster::catalog::check_configuration(&state, &change.configuration, now()).map_err(|error| {
+                let next = error.next.as_deref().unwrap_or("volume list");
+                AdminError::Unfit(format!("{error} (next: shimai {next})"))
+            })?;
         }
         limits::check_change(state.configuration(), &change.configuration)
             .map_err(|excess| AdminError::Unfit(excess.to_string()))?;

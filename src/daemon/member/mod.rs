@@ -146,6 +146,7 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
     spawn(crate::daemon::storage::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::resources::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::export_port::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::daemon::storage::attachments::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::operations::advance_operations(Arc::downgrade(&manager)));
@@ -180,6 +181,7 @@ pub(super) async fn stop(node: &Arc<Node>) -> Result<(), RequestError> {
 pub(super) async fn hand_over(node: &Node) {
     let manager = node.manager.read().await.clone();
     if let Some(manager) = manager {
+        crate::daemon::storage::attachments::flush_all(node).await;
         manager.hand_over().await;
     }
 }

@@ -67,7 +67,9 @@ pub(in crate::daemon) fn apply_rules(node: &Node, manager: &Manager, only: Optio
             contents_id: volume.and_then(|volume| catalog::contents_id(&state, volume)),
             mounted: mounts.protected_volumes(&state, name).into_iter().collect(),
             pending_command: operation.filter(|it| it.kind.replaces_data()).map(|it| it.kind.command()),
-            is_reserved: volume.is_some_and(|it| !it.allows_network_writes && it.writable_exports().next().is_some()),
+            is_reserved: volume.is_some_and(|it| {
+                !it.allows_network_writes && (it.attachment.is_some() || it.writable_exports().next().is_some())
+            }),
             clients: volume.map(access_list).unwrap_or_default(),
             members: Arc::clone(&members),
         });

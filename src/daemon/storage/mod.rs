@@ -1,6 +1,7 @@
 //! This node's part of the cluster's catalog: pools, volumes, snapshots and schedules.
 
 pub(super) mod adopt;
+pub(super) mod attachments;
 pub(super) mod export_port;
 pub(super) mod node;
 pub(super) mod operations;

@@ -26,6 +26,7 @@ async fn commit_due_changes(manager: &Weak<Manager>) {
             (Arc::clone(&states.borrow_and_update()), leadership.borrow_and_update().reign.is_some());
         let catalog = state.catalog();
         let has_work = catalog.volumes.values().any(|volume| volume.operation.is_some())
+            || catalog::has_due_attachment_changes(&state)
             || catalog.tombstones.values().any(|tombstone| !state.members.contains_key(&tombstone.node));
         let has_work = has_work || is_leader && catalog::has_requests_to_end(&state);
         let has_copy_changes = is_leader && catalog::has_due_copy_changes(&state);
@@ -33,6 +34,7 @@ async fn commit_due_changes(manager: &Weak<Manager>) {
             let Some(manager) = manager.upgrade() else { return };
             let advance = |edit: &mut Edit<'_>| {
                 catalog::advance(edit);
+                catalog::advance_attachments(edit);
                 catalog::end_requests(edit);
                 Ok(())
             };

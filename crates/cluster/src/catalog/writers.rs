@@ -1,6 +1,6 @@
 //! The rule for who may write to a volume: cluster resources, an attachment or exports, but only one of these kinds.
 //!
-//! Each has a cache that the writes of the others would bypass. Readers are not limited.
+//! Each has a cache that the writes of the others would bypass. Readers are not limited, and `allow-network-writes` exempts exports.
 
 use super::users::is_running;
 use super::{Attachment, CatalogError, Edit, MountState, mount_service};
@@ -14,6 +14,7 @@ use shimai_model::error_kind::ErrorKind;
 pub(super) enum WriterKind {
     Service,
     Attachment,
+    Export,
 }
 
 /// What may write to a volume.
@@ -22,6 +23,8 @@ pub(super) enum Writer<'a> {
     /// The id of a `mount` or `disk` that is enabled or running, or of the mount whose file system is being created.
     Service(String),
     Attachment(&'a Attachment),
+    /// The client of a writable export.
+    Export(&'a str),
 }
 
 impl Writer<'_> {
@@ -29,6 +32,7 @@ impl Writer<'_> {
         match self {
             Self::Service(_) => WriterKind::Service,
             Self::Attachment(_) => WriterKind::Attachment,
+            Self::Export(_) => WriterKind::Export,
         }
     }
 
@@ -38,6 +42,10 @@ impl Writer<'_> {
             Self::Service(id) => (
                 format!("{name} is in use by the cluster resource {id}, and a volume has only one writer"),
                 format!("resource disable {id} --wait"),
+            ),
+            Self::Export(client) => (
+                format!("{name} is exported to {client}, and a volume has only one writer"),
+                format!("volume unexport {name} --client {client}"),
             ),
             Self::Attachment(Attachment { node, owner: Some(owner), .. }) => {
                 (format!("{name} is attached on {node} for {owner}; detach it first"), format!("volume detach {name}"))
@@ -58,6 +66,7 @@ pub(super) fn writers<'a>(state: &'a ClusterState, configuration: &Configuration
     let planned = volume.mount.iter().filter(|it| it.state == MountState::Unformatted).map(|_| mount_service(name));
     let mut writers: Vec<Writer<'a>> = services.chain(planned).map(Writer::Service).collect();
     writers.extend(volume.attachment.as_ref().map(Writer::Attachment));
+    writers.extend(volume.writable_exports().map(|(client, _)| Writer::Export(client)));
     writers
 }
 
@@ -72,7 +81,9 @@ fn check_kind(
     name: &str,
     kind: WriterKind,
 ) -> Result<(), CatalogError> {
-    let rival = writers(state, configuration, name).into_iter().find(|writer| writer.kind() != kind);
+    let allows_network_writes = state.catalog().volumes.get(name).is_some_and(|volume| volume.allows_network_writes);
+    let conflicts = |other| other != kind && !(allows_network_writes && [kind, other].contains(&WriterKind::Export));
+    let rival = writers(state, configuration, name).into_iter().find(|writer| conflicts(writer.kind()));
     rival.map_or(Ok(()), |writer| Err(writer.refusal(name)))
 }
 

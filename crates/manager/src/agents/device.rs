@@ -10,6 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::attached_device::MARKER;
 use super::call_timer::CallTimer;
 use super::disk::{VolumeDisk, create_link, unlink};
 use super::front_end::FrontEnd;
@@ -27,7 +28,7 @@ const CONNECT: &str = r#"nbd-client -unix "$0" -name "$1" -block-size 512 >"$2" 
 
 /// The block device of one volume. Errors are OCF agent results.
 pub struct Device {
-    disk: VolumeDisk,
+    pub(super) disk: VolumeDisk,
     limit: Duration,
 }
 
@@ -71,6 +72,13 @@ impl Device {
         if self.name().as_deref() == Some(name) && self.check().await.is_ok() {
             return Ok(());
         }
+        if self.state_file(MARKER).exists() && self.name().is_some() {
+            let resource = &self.disk.resource;
+            let text = format!(
+                "{resource} has the device of `shimai volume attach`; use that, or run `shimai volume detach {resource}`"
+            );
+            return Err(AgentResult::because(code::FAILED, text));
+        }
         self.detach().await?;
         create_link(&self.state_file("name"), name)?;
         let device = match self.disk.request_device(Some(name), self.limit).await? {
@@ -84,9 +92,7 @@ impl Device {
             Attached::Declined(FrontEnd::Nbd) => return Err(no_nbd_driver()),
             Attached::Declined(_) => {
                 let device = self.disk.attach_loop(self.limit).await?;
-                // With two Primaries the peer writes too. A buffered loop device would return old data from the page
-                // cache of nbdfuse's file, even to a reader that uses O_DIRECT.
-                self.shell(r#"losetup --direct-io=on "$0""#, &[&device]).await?;
+                self.bypass_file_cache(&device).await?;
                 device
             }
         };
@@ -107,7 +113,9 @@ impl Device {
         // The device number may now be reused.
         let _ = ["nbd", "pid"].map(|extension| fs::remove_file(self.state_file(extension)));
         self.disk.detach(self.limit).await?;
-        self.name().iter().chain([&self.state_file("name")]).try_for_each(|link| unlink(link))
+        self.name().iter().chain([&self.state_file("name")]).try_for_each(|link| unlink(link))?;
+        let _ = fs::remove_file(self.state_file(MARKER));
+        Ok(())
     }
 
     /// Checks the device by reading a block.
@@ -137,15 +145,21 @@ impl Device {
         }
     }
 
+    /// A buffered loop device would return old data from the page cache of nbdfuse's file after another node has written, even to
+    /// a reader that uses `O_DIRECT`.
+    pub(super) async fn bypass_file_cache(&self, loop_device: &Path) -> Result<(), AgentResult> {
+        self.shell(r#"losetup --direct-io=on "$0""#, &[loop_device]).await
+    }
+
     fn name(&self) -> Option<PathBuf> {
         fs::read_link(self.state_file("name")).ok()
     }
 
-    fn state_file(&self, extension: &str) -> PathBuf {
+    pub(super) fn state_file(&self, extension: &str) -> PathBuf {
         format!("{}.{extension}", self.disk.file.display()).into()
     }
 
-    async fn shell(&self, line: &str, paths: &[&Path]) -> Result<(), AgentResult> {
+    pub(super) async fn shell(&self, line: &str, paths: &[&Path]) -> Result<(), AgentResult> {
         let paths: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
         let text: Vec<&str> = ["-c", line].into_iter().chain(paths.iter().map(AsRef::as_ref)).collect();
         let done = run_for_result(Path::new("/bin/sh"), &text, plain_environment(), self.limit).await;

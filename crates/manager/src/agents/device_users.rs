@@ -143,6 +143,22 @@ impl DeviceTree {
         mounted.map(|mount| mount.device).chain(self.numbers.iter().copied()).collect()
     }
 
+    /// One mount of each file system on the devices, from any namespace, with a path that leads there from the daemon's.
+    pub(super) fn reachable_mounts(&self) -> Vec<MountEntry> {
+        let mut found = Vec::<MountEntry>::new();
+        for (pid, table) in mount_tables() {
+            for mut mount in table.into_iter().filter(|mount| self.has(mount)) {
+                if let Some(pid) = pid {
+                    mount.directory = format!("/proc/{pid}/root{}", mount.directory.display()).into();
+                }
+                if found.iter().all(|known| known.device != mount.device) {
+                    found.push(mount);
+                }
+            }
+        }
+        found
+    }
+
     /// Lists the users, except for the mount at `expected` and the copies of it that other namespaces have inherited.
     pub(super) fn users(&self, expected: Option<&MountLocation>) -> BTreeSet<DeviceUser> {
         let (mut users, mut found) = (BTreeSet::new(), Vec::<MountEntry>::new());

@@ -35,7 +35,7 @@ use shimai_io::task::spawn_blocking;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The default directory for device links.
-const LINK_DIRECTORY: &str = "/dev/shimai";
+pub(super) const LINK_DIRECTORY: &str = "/dev/shimai";
 
 /// Starts nbdfuse in its own session, and prints its process id. `$0`: the file, `$1`: the volume's URI, `$2`: the log
 /// file.

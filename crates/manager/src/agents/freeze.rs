@@ -10,11 +10,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::sys::stat::makedev;
 use thiserror::Error;
 use tokio::time::timeout;
 
+use super::device_users::search;
 use super::helper::{self, FileSystemError, Helper, MountPoint, Request};
-use super::mounted_at;
+use super::{AttachedDevice, mounted_at};
 use shimai_io::task::{spawn, spawn_blocking};
 
 /// How long the file system may take to write its dirty pages before the freeze.
@@ -22,6 +24,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long freezing or thawing may take.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The file systems on an attached device that are frozen. Others are only flushed.
+const FREEZABLE: [&str; 4] = ["ext2", "ext3", "ext4", "xfs"];
 
 /// The step of a freeze that has failed.
 #[derive(Debug, Error)]
@@ -76,6 +81,21 @@ impl MountedFileSystem {
             Ok(Some(Self { mount, device, marker: markers(&run_dir).join(volume) }))
         };
         spawn_blocking(find).await.map_err(io::Error::other)?
+    }
+
+    /// Flushes the device of `volume attach`, if the volume has one. Returns the first file system on it that can be frozen.
+    ///
+    /// # Errors
+    /// The device cannot be flushed, or the run directory is not accessible.
+    pub async fn flush_attached(run_dir: &Path, volume: &str) -> Result<Option<Self>, FreezeError> {
+        let attached = AttachedDevice::new(run_dir, volume).map_err(io::Error::other)?;
+        let Some((device, tree)) = attached.tree() else { return Ok(None) };
+        attached.flush(FLUSH_TIMEOUT).await.map_err(io::Error::other)?;
+        let mounts = search(move || tree.reachable_mounts()).await.map_err(io::Error::other)?;
+        let Some(found) = mounts.into_iter().find(|it| FREEZABLE.contains(&it.kind.as_str())) else { return Ok(None) };
+        let mount = MountPoint { directory: found.directory, device: makedev(found.device.0, found.device.1) };
+        fs::create_dir_all(markers(run_dir))?;
+        Ok(Some(Self { mount, device, marker: markers(run_dir).join(volume) }))
     }
 
     /// Writes the dirty pages while writers continue, so that the freeze has little left to write.

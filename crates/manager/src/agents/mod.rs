@@ -14,6 +14,7 @@
 //!
 //! Not here: when agents are called (`cluster::execution`), and their environment (`cluster::agent`).
 
+mod attached_device;
 mod call_timer;
 mod checks;
 pub(super) mod device;
@@ -47,6 +48,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+pub use attached_device::{AttachError, AttachedDevice};
 use call_timer::CallTimer;
 pub(crate) use call_timer::Extender;
 pub use device_timeout::{DEVICE_TIMEOUT, run_device_timeout, start_device_timeout};
@@ -64,7 +66,7 @@ use shimai_cluster::agent::name::AgentNameError;
 use shimai_cluster::agent::tools::Invocation;
 use shimai_cluster::agent::{AgentCall, AgentClass, AgentMetadata, AgentName, AgentResult, Native, native};
 use shimai_cluster::status::code;
-pub use volume_device::{flush_device, sync_device};
+pub use volume_device::{device_contents, flush_device, sync_device};
 pub use volume_mounts::{mount_users, mounted_at, volume_users};
 
 // The names that release 0.1.0 used.

@@ -14,11 +14,13 @@ use super::call_timer::CallTimer;
 use super::device_users::{DeviceTree, DeviceUser, describe, search};
 use super::disk::{POLL_INTERVAL, VolumeDisk, is_free};
 use super::front_end::{DeviceReply, DeviceRequest, DeviceTarget, FrontEnd, ask};
-use super::helper::{self, FileSystemError, Request};
+use super::helper::{self, FileSystemError, Reply, Request};
 use super::kernel_device::{EXTENSION, KernelDevice};
 use super::local_devices::fail_device;
 use super::mount_table::mounts;
+use super::script::{plain_environment, run_for_output};
 use shimai_cluster::agent::AgentResult;
+use shimai_cluster::catalog::VolumeContents;
 use shimai_cluster::status::code;
 use shimai_io::task::spawn_blocking;
 
@@ -198,6 +200,27 @@ pub(super) async fn flush_within(device: &Path, timer: &CallTimer) -> Result<(),
     }
     let text = format!("{} cannot be flushed in time; see `shimai status` for suspended I/O", device.display());
     Err(AgentResult::because(code::FAILED, text))
+}
+
+/// Classifies what a device begins with.
+///
+/// # Errors
+/// The device cannot be read within `limit`, or `blkid` is missing.
+pub async fn device_contents(device: &Path, limit: Duration) -> Result<VolumeContents, AgentResult> {
+    /// The exit codes of `blkid` for no signature and for several.
+    const UNIDENTIFIED: [u8; 2] = [2, 8];
+    let inspected = timeout(limit, helper::run(Request::Inspect(device.into()))).await;
+    let unreadable = |reason| AgentResult::because(code::FAILED, format!("the volume cannot be read: {reason}"));
+    let beginning = inspected.unwrap_or(Err(FileSystemError::TimedOut)).map_err(unreadable)?;
+    let words = ["blkid", "-p", "-o", "value", "-s", "TYPE", "-s", "PTTYPE", &device.to_string_lossy()];
+    let (done, output) = run_for_output(Path::new("/usr/bin/env"), &words, plain_environment(), limit).await;
+    match (done.code, output.lines().next()) {
+        (Some(code::OK), Some(name)) => Ok(VolumeContents::Signature(name.into())),
+        (Some(exit), _) if exit == code::OK || UNIDENTIFIED.contains(&exit) => {
+            Ok(if beginning == Reply::Blank { VolumeContents::Blank } else { VolumeContents::Unknown })
+        }
+        _ => Err(done),
+    }
 }
 
 /// Waits until the device is neither mounted nor opened exclusively.

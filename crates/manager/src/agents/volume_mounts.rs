@@ -31,12 +31,14 @@ pub async fn volume_users(run_dir: &Path, resource: &str) -> Result<Vec<DeviceUs
             let own = table.iter().find(|mount| tree.has(mount)).filter(|_| managed.as_ref() == Some(&device));
             users.extend(tree.users(own.and_then(|own| location(&table, own)).as_ref()));
         }
-        users.retain(
-            |user| !matches!(user, DeviceUser::Process { name, .. } if PROBING_PROCESSES.contains(&name.as_str())),
-        );
+        users.retain(|user| !is_probing(user));
         users.into_iter().collect()
     })
     .await
+}
+
+pub(super) fn is_probing(user: &DeviceUser) -> bool {
+    matches!(user, DeviceUser::Process { name, .. } if PROBING_PROCESSES.contains(&name.as_str()))
 }
 
 /// Returns the block device and the mount point of a resource's volume 0, if the cluster has mounted it on this node.

@@ -20,7 +20,7 @@ use crate::daemon::storage::node::Node;
 use crate::engine::SnapshotRequest;
 use crate::io::task::boxed;
 use crate::manager::Manager;
-use crate::manager::agents::MountedFileSystem;
+use crate::manager::agents::{FileSystemError, FreezeError, MountedFileSystem};
 use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// The resource resumes writes by itself after this time.
@@ -109,7 +109,14 @@ impl Coordinator {
 
     async fn take(&self, snapshot: &Snapshot, version: u64) -> Result<Capture, SnapshotError> {
         let running = self.wait_until_serving().await?;
-        let file_system = MountedFileSystem::find(self.node.run_dir(), &self.volume).await?;
+        let (run_dir, volume) = (self.node.run_dir(), &self.volume);
+        let state = self.manager.upgrade().map(|manager| manager.consensus().latest());
+        let is_attached =
+            state.is_some_and(|state| catalog::attachment(&state, volume).is_some_and(|it| it.device.is_some()));
+        let file_system = match is_attached {
+            true => MountedFileSystem::flush_attached(run_dir, volume).await?,
+            false => MountedFileSystem::find(run_dir, volume).await?,
+        };
         if let Some(file_system) = &file_system {
             file_system.flush().await?;
         }
@@ -123,7 +130,11 @@ impl Coordinator {
 
         let began = Instant::now();
         let frozen = match &file_system {
-            Some(file_system) => Some(file_system.freeze().await?),
+            Some(file_system) => match file_system.freeze().await {
+                // The device's user has frozen it, as backup programs do.
+                Err(FreezeError::Freeze(_, FileSystemError::System(libc::EBUSY))) if is_attached => None,
+                frozen => Some(frozen?),
+            },
             None => None,
         };
         crash_point("snapshot:frozen");

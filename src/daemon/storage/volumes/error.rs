@@ -85,6 +85,12 @@ pub(super) enum VolumeError {
     DeviceNotGrown { warning: String },
     #[error("the file system of {name} grows when it is mounted at {}", .directory)]
     NotMounted { name: String, directory: String },
+    #[error("cannot look for a file system on {name}: {why}")]
+    Inspect {
+        name: String,
+        #[source]
+        why: ToolError,
+    },
     #[error("cannot format {name}: {why}")]
     Format {
         name: String,

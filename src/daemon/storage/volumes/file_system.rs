@@ -15,7 +15,7 @@ use crate::cluster::state::ClusterState;
 use crate::daemon::host::crash_point::crash_point;
 use crate::daemon::resources::local_devices;
 use crate::manager::Device;
-use crate::manager::agents::{FileSystemError, mounted_at, sync_device};
+use crate::manager::agents::{FileSystemError, device_contents, mounted_at, sync_device};
 use crate::manager::program::{self, Program, ProgramExit};
 use crate::model::text::single_line;
 use crate::model::units::SECTOR_BYTES;
@@ -71,20 +71,47 @@ fn absolute(path: &Path) -> PathBuf {
 }
 
 /// Creates the file system on a volume that has never been mounted.
-pub(super) async fn format(task: &VolumeTask, fs: &str) -> Result<(), Unfinished> {
+pub(super) async fn format(task: &VolumeTask, state: &ClusterState, fs: &str) -> Result<(), Unfinished> {
     let (run_dir, name) = (task.node.run_dir(), &task.name);
     serving(&task.node, name).await?;
+    if let Some(check) = state.catalog().volumes.get(name).and_then(|volume| volume.mount.as_ref()?.check) {
+        check_contents(task, check.id).await?;
+        // The result decides whether this step is still due.
+        return Err(Unfinished::Waiting);
+    }
     let formatted = attach_and_format(task, fs).await;
     let detached = detach_format_device(run_dir, name).await;
     Ok(formatted.map_err(|why| VolumeError::Format { name: name.clone(), why }).and(detached)?)
 }
 
-async fn attach_and_format(task: &VolumeTask, fs: &str) -> Result<(), ToolError> {
+/// Records what a volume contains that has got its mount later.
+async fn check_contents(task: &VolumeTask, id: u64) -> Result<(), VolumeError> {
+    let name = &task.name;
+    let read =
+        async { device_contents(&attach_format_device(task).await?, DEVICE_TIMEOUT).await.map_err(ToolError::Device) };
+    let contents = read.await;
+    detach_format_device(task.node.run_dir(), name).await?;
+    let contents = contents.map_err(|why| VolumeError::Inspect { name: name.clone(), why })?;
+    let record = |edit: &mut catalog::Edit<'_>| {
+        catalog::record_contents(edit, name, id, &contents);
+        Ok(())
+    };
+    Ok(task.manager()?.update_catalog(record).await?)
+}
+
+/// Returns the link to a new device.
+async fn attach_format_device(task: &VolumeTask) -> Result<PathBuf, ToolError> {
     let (node, name) = (&task.node, &task.name);
     let directory = absolute(&format_directory(node.run_dir(), name));
     fs::create_dir_all(&directory).map_err(|error| ToolError::Directory { directory: directory.clone(), error })?;
     let link = directory.join("device");
     device(node.run_dir(), name)?.attach(&link).await.map_err(ToolError::Device)?;
+    Ok(link)
+}
+
+async fn attach_and_format(task: &VolumeTask, fs: &str) -> Result<(), ToolError> {
+    let (node, name) = (&task.node, &task.name);
+    let link = attach_format_device(task).await?;
     // The device fails when this node stops serving. So if the log confirms after the attach that the volume is still
     // unformatted, mkfs cannot overwrite a file system that another node has made, however long this node pauses.
     let begin = |edit: &mut catalog::Edit<'_>| catalog::begin_format(edit, node.name(), name);

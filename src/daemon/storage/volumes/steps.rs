@@ -113,7 +113,7 @@ pub(super) async fn perform(
             crate::daemon::resources::clients::record(&task.node, &manager).await?;
         }
         Step::Resize { size } => resize(&task.node, state, &task.name, size).await?,
-        Step::Format { fs } => file_system::format(task, &fs).await?,
+        Step::Format { fs } => file_system::format(task, state, &fs).await?,
         Step::GrowFileSystem { size } => file_system::grow(task, state, size).await?,
         _ => return Err(VolumeError::UnknownStep { step: Box::new(step.clone()) }.into()),
     }
