@@ -6,8 +6,10 @@
 //! `tests/tidy` holds the table of allowed imports. Start reading at `ARCHITECTURE.md`.
 
 pub mod activity_log;
+mod backup;
 pub mod bitmap;
 pub mod cli;
+mod client;
 pub mod config;
 pub mod control;
 pub mod daemon;

@@ -24,6 +24,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("watch", &["model", "control", "cluster"]),
     ("replica", &["model", "metadata", "wire", "control", "activity_log", "bitmap", "generation"]),
     ("engine", &["model", "io", "metadata", "wire", "control", "nbd", "replica"]),
+    ("client", &["io", "control", "nbd"]),
+    ("backup", &["model", "io", "control", "nbd", "client"]),
     // The I/O layer of `cluster`: members, agents, addresses. It knows nothing of replicas; `daemon` connects the two.
     ("manager", &["model", "io", "cluster"]),
     (
@@ -46,6 +48,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "control",
             "nbd",
             "cluster",
+            "client",
+            "backup",
             "engine::offline",
             "manager::Device",
             "manager::agents::AgentHost",
@@ -225,8 +229,10 @@ fn root_contents(path: &str, text: &str) -> Vec<Violation> {
     }
     let code = code_of(text);
     let unexpected = code.lines().enumerate().filter(|(_, line)| {
-        let declares =
-            line.strip_prefix("pub mod ").or_else(|| Some(line.strip_prefix("pub use shimai_")?.split_once(" as ")?.1));
+        let declares = line
+            .trim_start_matches("pub ")
+            .strip_prefix("mod ")
+            .or_else(|| Some(line.strip_prefix("pub use shimai_")?.split_once(" as ")?.1));
         let declares = declares.and_then(|rest| rest.strip_suffix(';'));
         !declares.is_some_and(|name| name.chars().all(is_word)) && !line.starts_with("#[") && !line.trim().is_empty()
     });

@@ -6,9 +6,11 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::pipeline::Pipeline;
 use super::qcow2::{CLUSTER_BYTES, TABLE_CLUSTERS};
-use super::{BackupDirectory, Chain, Restore, status};
+use super::take::Printer;
+use super::{Restore, status};
+use crate::backup::pipeline::Pipeline;
+use crate::backup::{BackupDirectory, Chain};
 use crate::cli::arguments::Common;
 use crate::cli::client::manager_request;
 use crate::cli::nbd::{Connection, ExportAddress};
@@ -32,7 +34,7 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
         last if options.dry_run => (BackupDirectory(path.clone()), Some(last)),
         last => {
             let backup_dir = BackupDirectory(path.clone());
-            super::inventory::check_latest_is_unambiguous(&backup_dir)?;
+            crate::backup::inventory::check_latest_is_unambiguous(&backup_dir)?;
             (backup_dir, Some(last))
         }
     };
@@ -71,7 +73,10 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
     }
     // Check the exports again, because the verification may have taken hours.
     for (export, (volume, chain)) in exports(common, name, &chains, true)?.iter().zip(&mut chains) {
-        let written = Connection::open(export).and_then(|connection| write(&mut Pipeline::new(connection), chain));
+        let written = Connection::open(export).and_then(|connection| {
+            let printer = Printer::new("restore");
+            write(&mut Pipeline::new(connection, &|output| printer.print(output)), chain)
+        });
         if let Err(error) = &written {
             report_to_timeline(common, name, "failed", &format!("volume {volume}: {error:#}"));
         }
@@ -132,7 +137,7 @@ fn has_user_check(common: &Common) -> Result<bool> {
     Ok(!replies.iter().any(|reply| matches!(reply, Response::Text(version) if is_old(version))))
 }
 
-fn write(pipeline: &mut Pipeline, chain: &mut Chain) -> Result<()> {
+fn write(pipeline: &mut Pipeline<'_>, chain: &mut Chain) -> Result<()> {
     let (label, mut done) = (chain[0].1.label, 0);
     for table in 0..label.tables() {
         let mut newest = BTreeMap::new();
@@ -158,10 +163,10 @@ fn write(pipeline: &mut Pipeline, chain: &mut Chain) -> Result<()> {
 }
 
 /// Zeroes a range that no image has data for, then waits until there is room for the next write.
-fn write_zeroes(pipeline: &mut Pipeline, from: u64, to: u64) -> Result<()> {
+fn write_zeroes(pipeline: &mut Pipeline<'_>, from: u64, to: u64) -> Result<()> {
     if from < to {
         pipeline.submit(|client, cookie, out| client.zeroes(cookie, from, (to - from) as u32, true, false, out));
     }
-    pipeline.show_progress("restore", to);
+    pipeline.show_progress(to);
     pipeline.drain(WRITES_IN_FLIGHT_MAX)
 }

@@ -102,7 +102,7 @@ pub fn send_request(
 }
 
 /// Sends `request` and collects all responses. A refusal or failure becomes an error with the daemon's message.
-pub(super) fn collect_responses(socket: &Path, request: Request, timeout: Duration) -> anyhow::Result<Vec<Response>> {
+pub(crate) fn collect_responses(socket: &Path, request: Request, timeout: Duration) -> anyhow::Result<Vec<Response>> {
     let mut replies = send_request(socket, request, Some(timeout))?;
     let mut lines = Vec::new();
     while let Some(line) = replies.next_response()? {
@@ -115,7 +115,7 @@ pub(super) fn collect_responses(socket: &Path, request: Request, timeout: Durati
 }
 
 /// Facts about the daemon's process. Empty if the daemon does not know the request or does not reply.
-pub(super) fn daemon_info(socket: &Path) -> DaemonInfo {
+pub(crate) fn daemon_info(socket: &Path) -> DaemonInfo {
     let mut request = Request::new(Verb::Version, None);
     request.options.json = true;
     match collect_responses(socket, request, LOCK_WITHOUT_SOCKET_TIMEOUT).as_deref() {
@@ -125,14 +125,14 @@ pub(super) fn daemon_info(socket: &Path) -> DaemonInfo {
 }
 
 /// Builds a request that passes the command `arguments` to the cluster manager.
-pub(super) fn manager_request<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Request {
+pub(crate) fn manager_request<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Request {
     let mut request = Request::new(Verb::Cluster, None);
     request.options.words = arguments.into_iter().map(str::to_owned).collect();
     request
 }
 
 /// Sends a command to the cluster manager. Returns its text output, or the refusal or failure response.
-pub(super) fn run_manager_command<'a>(
+pub(crate) fn run_manager_command<'a>(
     socket: &Path,
     arguments: impl IntoIterator<Item = &'a str>,
     timeout: Option<Duration>,

@@ -1,6 +1,6 @@
 //! An NBD client connection, which drives the protocol state machine over a non-blocking socket.
 
-pub(super) mod tls;
+pub(crate) mod tls;
 
 use std::io::ErrorKind;
 use std::net::{TcpStream, ToSocketAddrs};
@@ -40,14 +40,14 @@ const PORT: u16 = 10809;
 
 /// The address of an NBD export: its server and its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ExportAddress {
-    pub(super) server: ServerAddress,
-    pub(super) export: String,
+pub(crate) struct ExportAddress {
+    pub(crate) server: ServerAddress,
+    pub(crate) export: String,
 }
 
 /// The socket address of an NBD server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ServerAddress {
+pub(crate) enum ServerAddress {
     Unix(PathBuf),
     /// Host and port.
     Tcp(String, u16),
@@ -99,7 +99,7 @@ fn unescaped(part: &str) -> anyhow::Result<String> {
 }
 
 /// A client connection to an open NBD export.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     socket: OwnedFd,
     client: Client,
     out: BytesMut,
@@ -111,28 +111,28 @@ pub(super) struct Connection {
     large_payload: Option<(AlignedBuffer, usize)>,
     events: Vec<ClientEvent>,
     /// Size of the export.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     flags: u16,
 }
 
 impl Connection {
     /// Opens an export.
-    pub(super) fn open(address: &ExportAddress) -> anyhow::Result<Self> {
+    pub(crate) fn open(address: &ExportAddress) -> anyhow::Result<Self> {
         Self::open_with_timeout(address, OPEN_TIMEOUT)
     }
 
     /// Opens an export, with the given `timeout`.
-    pub(super) fn open_with_timeout(address: &ExportAddress, timeout: Duration) -> anyhow::Result<Self> {
+    pub(crate) fn open_with_timeout(address: &ExportAddress, timeout: Duration) -> anyhow::Result<Self> {
         Self::negotiate(address, Replies::Structured(None), timeout, &|_| Ok(()))
     }
 
     /// Opens an export, and negotiates the metadata `context` for block status queries.
-    pub(super) fn open_with_context(address: &ExportAddress, context: &str) -> anyhow::Result<Self> {
+    pub(crate) fn open_with_context(address: &ExportAddress, context: &str) -> anyhow::Result<Self> {
         Self::negotiate(address, Replies::Structured(Some(context)), OPEN_TIMEOUT, &|_| Ok(()))
     }
 
     /// Opens an export for the kernel's driver.
-    pub(super) fn open_for_kernel(address: &ExportAddress, configure: Configure<'_>) -> anyhow::Result<NbdConnection> {
+    pub(crate) fn open_for_kernel(address: &ExportAddress, configure: Configure<'_>) -> anyhow::Result<NbdConnection> {
         let Self { socket, bytes, flags, .. } = Self::negotiate(address, Replies::Simple, OPEN_TIMEOUT, configure)?;
         Ok(NbdConnection { socket, bytes, flags })
     }
@@ -188,12 +188,12 @@ impl Connection {
     }
 
     /// Returns the protocol state machine and the send buffer, for encoding requests.
-    pub(super) fn requests(&mut self) -> (&mut Client, &mut BytesMut) {
+    pub(crate) fn requests(&mut self) -> (&mut Client, &mut BytesMut) {
         (&mut self.client, &mut self.out)
     }
 
     /// Sends queued requests and returns the events received. Returns none if the socket stays idle for `timeout`.
-    pub(super) fn exchange(&mut self, timeout: Duration) -> anyhow::Result<Vec<ClientEvent>> {
+    pub(crate) fn exchange(&mut self, timeout: Duration) -> anyhow::Result<Vec<ClientEvent>> {
         let mut has_waited = false;
         loop {
             // A server that has closed the connection may have sent error replies first, and those say why.
@@ -270,7 +270,7 @@ impl Connection {
     }
 
     /// Sends the disconnect command and closes the connection.
-    pub(super) fn close(mut self) {
+    pub(crate) fn close(mut self) {
         self.client.disconnect(&mut self.out);
         let _ = self.send();
     }
@@ -278,7 +278,7 @@ impl Connection {
 
 /// Connects over TCP, retrying with short timeouts. The kernel retransmits a lost SYN only after a second, and a moving
 /// virtual IP may be reachable sooner.
-pub(super) fn connect_tcp(host: &str, port: u16, timeout: Duration) -> anyhow::Result<TcpStream> {
+pub(crate) fn connect_tcp(host: &str, port: u16, timeout: Duration) -> anyhow::Result<TcpStream> {
     let mut addresses = (host, port).to_socket_addrs().with_context(|| format!("{host} has no address"))?;
     let address = addresses.next().with_context(|| format!("{host} has no address"))?;
     let (started, mut wait) = (Instant::now(), FIRST_CONNECT_TIMEOUT);

@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn stored_origin_decodes_and_a_damaged_one_does_not() {
-        let stored = include_bytes!("../../../tests/compat/fixtures/backup-origin.bin");
+        let stored = include_bytes!("../../tests/compat/fixtures/backup-origin.bin");
         let origin = Origin { series: 1, volume_id: Some(2), generation: Some(0x30), cluster: b"lab".to_vec() };
         assert_eq!((origin.encode(), Origin::decode(stored)), (stored.to_vec(), Some(origin)));
         for at in 0..stored.len() {

@@ -6,41 +6,35 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow, ensure};
 use bytes::{Bytes, BytesMut};
 
-use crate::cli::nbd::Connection;
-use crate::cli::progress::{Progress, ProgressLine};
+use super::Output;
+use crate::client::nbd::Connection;
 use crate::nbd::client::{Client, ClientEvent};
 
 /// The reply timeout. It is longer than a failover delays requests.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(super) struct Pipeline {
-    pub(super) connection: Connection,
+pub(crate) struct Pipeline<'a> {
+    pub(crate) connection: Connection,
     /// The cookies of the requests whose replies have not been taken yet.
     pending: std::ops::Range<u64>,
     replies: BTreeMap<u64, Bytes>,
-    progress_line: ProgressLine<std::io::Stderr>,
+    report: &'a dyn Fn(Output),
     progress_shown_at: Instant,
 }
 
-impl Pipeline {
-    pub(super) fn new(connection: Connection) -> Self {
-        Self {
-            connection,
-            pending: 0..0,
-            replies: BTreeMap::new(),
-            progress_line: ProgressLine::on_stderr(80),
-            progress_shown_at: Instant::now(),
-        }
+impl<'a> Pipeline<'a> {
+    pub(crate) fn new(connection: Connection, report: &'a dyn Fn(Output)) -> Self {
+        Self { connection, pending: 0..0, replies: BTreeMap::new(), report, progress_shown_at: Instant::now() }
     }
 
-    pub(super) fn submit(&mut self, encode: impl FnOnce(&mut Client, u64, &mut BytesMut)) {
+    pub(crate) fn submit(&mut self, encode: impl FnOnce(&mut Client, u64, &mut BytesMut)) {
         let (client, out) = self.connection.requests();
         encode(client, self.pending.end, out);
         self.pending.end += 1;
     }
 
     /// Waits for the reply to the oldest request. Fails if any request in flight has failed.
-    pub(super) fn next_reply(&mut self) -> Result<Bytes> {
+    pub(crate) fn next_reply(&mut self) -> Result<Bytes> {
         let oldest = self.pending.next().expect("a request is pending");
         loop {
             if let Some(reply) = self.replies.remove(&oldest) {
@@ -57,28 +51,15 @@ impl Pipeline {
     }
 
     /// Takes and discards replies until at most `left` requests are outstanding.
-    pub(super) fn drain(&mut self, left: u64) -> Result<()> {
+    pub(crate) fn drain(&mut self, left: u64) -> Result<()> {
         (left..self.pending.end - self.pending.start).try_for_each(|_| self.next_reply().map(drop))
     }
 
-    /// Updates the progress line to byte `at`, at most once a second.
-    pub(super) fn show_progress(&mut self, message: &str, at: u64) {
+    /// Reports the progress up to byte `at`, at most once a second.
+    pub(crate) fn show_progress(&mut self, at: u64) {
         if self.progress_shown_at.elapsed() > Duration::from_secs(1) {
             self.progress_shown_at = Instant::now();
-            let percent = Some(at as f64 * 100.0 / self.connection.bytes as f64);
-            // Progress output is optional, so ignore write errors.
-            let _ = self.progress_line.show(&Progress {
-                sentence: message,
-                percent,
-                rate_bytes_per_s: None,
-                seconds_left: None,
-            });
+            (self.report)(Output::Percent(at as f64 * 100.0 / self.connection.bytes as f64));
         }
-    }
-}
-
-impl Drop for Pipeline {
-    fn drop(&mut self) {
-        let _ = self.progress_line.clear();
     }
 }

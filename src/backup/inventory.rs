@@ -70,7 +70,7 @@ impl Inventory {
 }
 
 /// Fails if "the latest backup" is ambiguous, because the directory has backups of two volumes or two clusters.
-pub(super) fn check_latest_is_unambiguous(backup_dir: &BackupDirectory) -> Result<()> {
+pub(crate) fn check_latest_is_unambiguous(backup_dir: &BackupDirectory) -> Result<()> {
     let all = Inventory::read(backup_dir)?.readable;
     let Some(latest) = all.last() else { return Ok(()) };
     let Some(other) = all.iter().rfind(|it| it.origin.contradicts(&latest.origin)) else { return Ok(()) };

@@ -25,9 +25,9 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use crate::nbd::wire::{Greeting, OptionHeader, OptionKind, OptionReplyHeader, OptionReplyKind};
 
 /// The files of a client's directory, named as QEMU and libnbd expect them.
-pub(in crate::cli) const AUTHORITIES: &str = "ca-cert.pem";
-pub(in crate::cli) const CERTIFICATE: &str = "client-cert.pem";
-pub(in crate::cli) const KEY: &str = "client-key.pem";
+pub(crate) const AUTHORITIES: &str = "ca-cert.pem";
+pub(crate) const CERTIFICATE: &str = "client-cert.pem";
+pub(crate) const KEY: &str = "client-key.pem";
 
 /// The amount of plain text that the relay encrypts at once.
 const RELAY_BYTES: usize = 128 << 10;
@@ -77,7 +77,7 @@ pub(super) fn start(
         if let Some(error) =
             (Relay { server, local, session }).run().err().filter(|it| it.kind() == ErrorKind::InvalidData)
         {
-            remark!("TLS: {error}");
+            let _ = writeln!(std::io::stderr(), "TLS: {error}");
         }
     };
     std::thread::Builder::new().name("tls-relay".into()).spawn(relay).with_context(failed)?;

@@ -1,4 +1,4 @@
-//! The `backup` command. It creates a checkpoint and copies from its exports the data that changed since the last
+//! Takes one backup. It creates a checkpoint and copies from its exports the data that changed since the last
 //! backup.
 
 use std::fs::{self, DirBuilder, File};
@@ -15,14 +15,13 @@ use super::origin::Origin;
 use super::pipeline::Pipeline;
 use super::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
 use super::retention::{Retention, remove_partial};
-use super::{Backup, BackupDirectory, CheckpointCommand, CheckpointName, file_name, send_request, status};
-use crate::cli::arguments::Common;
-use crate::cli::client::run_manager_command;
-use crate::cli::nbd::{Connection, ExportAddress};
-use crate::control::Response;
+use super::{BackupDirectory, Daemon, Job, Output, file_name};
+use crate::client::admin::run_manager_command;
+use crate::client::nbd::{Connection, ExportAddress};
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::identity::{self, DataIdentity};
 use crate::control::status::ResourceStatus;
+use crate::control::{Request, Response, Verb};
 use crate::model::ids::CheckpointId;
 use crate::model::state::{DiskState, Role};
 use crate::nbd::client::{ClientError, extents};
@@ -33,14 +32,15 @@ const READS_IN_FLIGHT_MAX: usize = 4;
 /// The range that one block status request covers.
 const QUERY_BYTES: u64 = 1 << 31;
 
-pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
-    let status = status(common, &options.resource)?;
+/// Takes a backup from the node of `daemon`. It blocks for as long as the directory does.
+pub(crate) fn take(daemon: &Daemon, job: &Job, report: &dyn Fn(Output)) -> Result<()> {
+    let status = daemon.status(&job.resource)?;
     match reason_to_use_peer(&status) {
-        Some(why) if options.if_preferred => {
-            tell!("{}: skipping the backup on this node: {why}", status.name);
-            return Ok(0);
+        Some(why) if job.if_preferred => {
+            report(Output::Summary(format!("{}: skipping the backup on this node: {why}", status.name)));
+            return Ok(());
         }
-        Some(why) => remark!("{}: {why}", status.name),
+        Some(why) => report(Output::Note(format!("{}: {why}", status.name))),
         None => {}
     }
     let (name, is_current) = (&status.name, status.volumes.iter().all(|volume| volume.disk == DiskState::UpToDate));
@@ -48,19 +48,21 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
         is_current || !status.shows_multi_copy_rules(),
         "this node has no UpToDate copy of {name}; run the backup on a node that `shimai status` lists as up to date"
     );
-    let backup_dir = BackupDirectory(options.folder.join(&status.name));
+    let backup_dir = BackupDirectory(job.directory.join(&status.name));
     let _lock = lock(&backup_dir).with_context(|| backup_dir.0.display().to_string())?;
-    let run = Run { common, identity: fetch_identity(common, name)?, status, backup_dir };
-    let checkpoint = run.take_backup(options.full)?;
-    if let Some(keep) = common.added.keep_backups {
+    let run = Run { daemon, report, keep: job.keep, identity: fetch_identity(daemon, name)?, status, backup_dir };
+    let checkpoint = run.take_backup(job.is_full)?;
+    if let Some(keep) = job.keep {
         run.apply_retention(keep, checkpoint)?;
     }
-    Ok(0)
+    Ok(())
 }
 
 /// One run of `backup`, which has locked the directory.
 struct Run<'a> {
-    common: &'a Common,
+    daemon: &'a Daemon,
+    report: &'a dyn Fn(Output),
+    keep: Option<u32>,
     status: ResourceStatus,
     identity: DataIdentity,
     backup_dir: BackupDirectory,
@@ -69,34 +71,36 @@ struct Run<'a> {
 impl Run<'_> {
     /// Writes the next backup, and returns its checkpoint.
     fn take_backup(&self, is_full: bool) -> Result<CheckpointId> {
-        let Self { common, status, identity, backup_dir } = self;
-        let (number, resource) = (backup_dir.last_number()? + 1, || status.name.clone());
-        let known = checkpoints(common, &CheckpointCommand::List { resource: resource(), json: true })?;
+        let Self { daemon, status, identity, backup_dir, .. } = self;
+        let number = backup_dir.last_number()? + 1;
+        let known = self.checkpoints(Verb::CheckpointList, None)?;
         let known: Vec<_> = known.iter().filter_map(|it| CheckpointId::parse(&it.name)).collect();
         let previous = Inventory::read(backup_dir)?.owned_by(identity, &known).pop();
         let last = previous.as_ref().map(|it| CheckpointId(it.label.checkpoint));
         let can_continue = number > 1
             && self
                 .can_continue_chain(number - 1, previous.as_ref(), &known)
-                .inspect_err(|why| remark!("{}: taking a full backup: {why:#}", status.name))
+                .inspect_err(|why| {
+                    (self.report)(Output::Note(format!("{}: taking a full backup: {why:#}", status.name)))
+                })
                 .unwrap_or(false);
         let parent = last.filter(|_| can_continue && !is_full);
-        let (named, started) =
-            (|name: String| CheckpointName { resource: resource(), name }, backup_dir.0.join("last-begun"));
+        let started = backup_dir.0.join("last-begun");
         if let Some(killed) =
             fs::read_to_string(&started).ok().filter(|name| last.is_some() && CheckpointId::parse(name) != last)
         {
             // The checkpoint may already have been deleted.
-            let _ = send_request(common, CheckpointCommand::Forget(named(killed)).request());
+            let _ = daemon.send(self.request(Verb::CheckpointForget, Some(killed)));
         }
         let since = parent.map(|id| id.to_string());
-        let create = CheckpointCommand::Create { resource: resource(), since, json: true };
-        let created = checkpoints(common, &create)?.pop().context("the checkpoint no longer exists")?;
+
+        let created =
+            self.checkpoints(Verb::CheckpointCreate, since)?.pop().context("the checkpoint no longer exists")?;
         let checkpoint = CheckpointId::parse(&created.name).context("the checkpoint has an invalid name")?;
         let origin = Origin::new(previous.map_or(checkpoint.0, |it| it.origin.series), identity);
         let recorded = open_private(&started).and_then(|mut file| file.write_all(created.name.as_bytes()));
         let written = recorded.with_context(|| started.display().to_string()).and_then(|()| {
-            let is_replaced = origin.contradicts(&Origin::new(0, &fetch_identity(common, &status.name)?));
+            let is_replaced = origin.contradicts(&Origin::new(0, &fetch_identity(daemon, &status.name)?));
             ensure!(!is_replaced, "the volume {} was deleted in the meantime", status.name);
             write(self, &created, (checkpoint, parent), &origin, number)
         });
@@ -105,16 +109,32 @@ impl Run<'_> {
             None => error,
         });
         let obsolete = if written.is_ok() { last } else { Some(checkpoint) };
-        for command in [CheckpointCommand::Release(named(created.name))]
-            .into_iter()
-            .chain(obsolete.map(|id| CheckpointCommand::Forget(named(id.to_string()))))
-        {
+        let forget = obsolete.map(|id| (Verb::CheckpointForget, id.to_string()));
+        for (verb, name) in [(Verb::CheckpointRelease, created.name)].into_iter().chain(forget) {
             // Ignore errors: the exports time out, and the oldest checkpoints are dropped to make room.
-            let _ = send_request(common, command.request());
+            let _ = daemon.send(self.request(verb, Some(name)));
         }
         let kind = if parent.is_some() { "incremental" } else { "full" };
-        tell!("{}: {kind}, {} KiB read", backup_dir.backup_dir(number).display(), written? >> 10);
+        (self.report)(Output::Summary(format!(
+            "{}: {kind}, {} KiB read",
+            backup_dir.backup_dir(number).display(),
+            written? >> 10
+        )));
         Ok(checkpoint)
+    }
+
+    fn request(&self, verb: Verb, checkpoint: Option<String>) -> Request {
+        let mut request = Request::new(verb, Some(&self.status.name));
+        request.options.checkpoint = checkpoint;
+        request
+    }
+
+    /// Sends a request whose reply lists checkpoints.
+    fn checkpoints(&self, verb: Verb, since: Option<String>) -> Result<Vec<CheckpointStatus>> {
+        let mut request = self.request(verb, since);
+        request.options.json = true;
+        let text = |line| if let Response::Text(text) = line { Some(text) } else { None };
+        Ok(serde_json::from_str(&self.daemon.send(request)?.into_iter().filter_map(text).collect::<String>())?)
     }
 
     /// Whether `--keep` allows another backup in the chain that ends with backup `number`. Fails if an incremental
@@ -133,14 +153,14 @@ impl Run<'_> {
         let id = CheckpointId(chain[0].1.label.checkpoint);
         ensure!(known.contains(&id), "this node does not know what has changed since checkpoint {id}");
         // A chain can only be deleted whole, so it must end.
-        Ok(self.common.added.keep_backups.is_none_or(|keep| chain.len() < keep as usize))
+        Ok(self.keep.is_none_or(|keep| chain.len() < keep as usize))
     }
 
     /// Deletes old backups after the one with this checkpoint was written. Fails if it finds a damaged one.
     fn apply_retention(&self, keep: u32, checkpoint: CheckpointId) -> Result<()> {
         let (name, mut retention) = (&self.status.name, Retention::new(&self.backup_dir, keep));
         if !self.delete_old_backups(&mut retention, checkpoint)? {
-            remark!("{name}: taking a full backup, because the newest chain is damaged");
+            (self.report)(Output::Note(format!("{name}: taking a full backup, because the newest chain is damaged")));
             let is_intact = self.delete_old_backups(&mut retention, self.take_backup(true)?)?;
             ensure!(
                 is_intact,
@@ -163,15 +183,15 @@ impl Run<'_> {
         let deleted =
             retention.delete_old_backups(&own).context("the backup is complete, but old ones were not deleted")?;
         if deleted > 0 {
-            tell!("{name}: old backups deleted: {deleted}");
+            (self.report)(Output::Summary(format!("{name}: old backups deleted: {deleted}")));
         }
         let mut others = inventory.numbers;
         others.retain(|number| own.binary_search_by_key(number, |it| it.number).is_err());
         if !others.is_empty() {
             let numbers = format_ranges(&others);
-            tell!(
+            (self.report)(Output::Summary(format!(
                 "{name}: --keep does not delete these backups, which are unreadable or may be of another volume: {numbers}"
-            );
+            )));
         }
         Ok(own.last().is_some_and(|it| it.label.checkpoint == checkpoint.0 && retention.is_restorable(it)))
     }
@@ -186,8 +206,8 @@ fn format_ranges(numbers: &[u32]) -> String {
     ranges.collect::<Vec<_>>().join(",")
 }
 
-fn fetch_identity(common: &Common, resource: &str) -> Result<DataIdentity> {
-    match run_manager_command(&common.socket(), [identity::COMMAND, resource], common.deadline(false))? {
+fn fetch_identity(daemon: &Daemon, resource: &str) -> Result<DataIdentity> {
+    match run_manager_command(&daemon.socket, [identity::COMMAND, resource], Some(daemon.timeout))? {
         Ok(json) => serde_json::from_str(&json).context("cannot decode shimaid's reply"),
         // A daemon before 0.3.0 refuses the request. Only checkpoints then show which backups are this resource's.
         Err(_) => Ok(DataIdentity::default()),
@@ -235,16 +255,9 @@ fn lock(backup_dir: &BackupDirectory) -> Result<Flock<File>> {
     lock.map_err(|(_, errno)| anyhow!("another backup is being written to this directory ({errno})"))
 }
 
-fn checkpoints(common: &Common, command: &CheckpointCommand) -> Result<Vec<CheckpointStatus>> {
-    let text = |line| if let Response::Text(text) = line { Some(text) } else { None };
-    Ok(serde_json::from_str(
-        &send_request(common, command.request())?.into_iter().filter_map(text).collect::<String>(),
-    )?)
-}
-
 /// Writes backup `number` atomically, with all volumes or none. Returns the number of bytes read.
 fn write(
-    Run { status, backup_dir, .. }: &Run<'_>,
+    Run { status, backup_dir, report, .. }: &Run<'_>,
     created: &CheckpointStatus,
     (CheckpointId(checkpoint), parent): (CheckpointId, Option<CheckpointId>),
     origin: &Origin,
@@ -260,7 +273,7 @@ fn write(
     remove_partial(backup_dir).with_context(|| partial.display().to_string())?;
     DirBuilder::new().mode(0o700).create(&partial).with_context(|| partial.display().to_string())?;
     let write_volume = |(volume, uri): (u16, &String)| {
-        let mut pipeline = Pipeline::new(Connection::open_with_context(&uri.parse()?, &context)?);
+        let mut pipeline = Pipeline::new(Connection::open_with_context(&uri.parse()?, &context)?, *report);
         let label = ImageLabel {
             bytes: pipeline.connection.bytes,
             checkpoint,
@@ -287,7 +300,7 @@ fn write(
     Ok(bytes)
 }
 
-fn copy(pipeline: &mut Pipeline, writer: &mut Writer<File>, is_wanted: impl Fn(u32) -> bool) -> Result<u64> {
+fn copy(pipeline: &mut Pipeline<'_>, writer: &mut Writer<File>, is_wanted: impl Fn(u32) -> bool) -> Result<u64> {
     let (size, mut at, mut covered, mut copied) = (pipeline.connection.bytes, 0, 0, 0);
     while at < size {
         pipeline.submit(|client, cookie, out| client.block_status(cookie, at, QUERY_BYTES.min(size - at) as u32, out));
@@ -315,7 +328,7 @@ fn copy(pipeline: &mut Pipeline, writer: &mut Writer<File>, is_wanted: impl Fn(u
                 writer.put(number, cluster)?;
             }
             copied += read.end - read.start;
-            pipeline.show_progress("backup", read.end);
+            pipeline.show_progress(read.end);
         }
     }
     Ok(copied)

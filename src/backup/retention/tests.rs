@@ -5,9 +5,9 @@ use std::os::unix::fs::FileExt;
 use tempfile::TempDir;
 
 use super::*;
-use crate::cli::backup::inventory::{Inventory, check_latest_is_unambiguous};
-use crate::cli::backup::origin::Origin;
-use crate::cli::backup::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
+use crate::backup::inventory::{Inventory, check_latest_is_unambiguous};
+use crate::backup::origin::Origin;
+use crate::backup::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
 use crate::control::identity::DataIdentity;
 use crate::model::ids::CheckpointId;
 
