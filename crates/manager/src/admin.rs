@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use super::Manager;
 use super::consensus::ProposeError;
 use super::fence_commands::prepare_pill_disk;
 use super::joining::{AdmissionError, Invitation};
 use super::node_changes::refuse_node_changes;
 use super::status::{has_recent_contact, now};
+use super::{AdminFailure, AdminReply, Manager};
 use crate::Boxed;
 use shimai_cluster::agent::catalogue::{self, ValidationError};
 use shimai_cluster::agent::result;
 use shimai_cluster::commands;
-use shimai_cluster::commands::{AdminOperation, CommandError, ConfigurationChange, ParsedCommand};
+use shimai_cluster::commands::{AdminOperation, ClusterAction, CommandError, ConfigurationChange, ParsedCommand};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::domain;
 use shimai_cluster::effective;
@@ -29,10 +29,11 @@ use shimai_cluster::history::Report;
 use shimai_cluster::limits;
 use shimai_cluster::report::status_text;
 use shimai_cluster::report::timeline::TimelineEvent;
-use shimai_cluster::state::{Entry, Refusal, Revision};
+use shimai_cluster::state::{ClusterState, Entry, Refusal, Revision};
 use shimai_cluster::voting::VotingChange;
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
+use shimai_model::error_kind::ErrorKind;
 
 /// The maximum number of attempts to apply a command against concurrent changes.
 const ATTEMPTS_MAX: u32 = 10;
@@ -42,6 +43,9 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The lifetime of a join token.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(600);
+
+/// The line that a command prints if the configuration already was as requested.
+const UNCHANGED: &str = "nothing has changed";
 
 /// A callback for progress messages while a command waits.
 pub type Progress = Arc<dyn Fn(String) + Send + Sync>;
@@ -124,15 +128,29 @@ impl Manager {
         by: &str,
         progress: &Progress,
     ) -> Result<String, AdminError> {
-        self.perform_boxed(arguments, by, progress).await
+        self.execute(arguments, by, progress).await.map(|reply| reply.text).map_err(|failure| failure.error)
     }
 
-    fn perform_boxed<'a>(
+    /// Executes an operation for the user `by`, with the checks of its command. Returns when it is committed.
+    ///
+    /// # Errors
+    /// A name is invalid or unknown, or the operation failed.
+    pub async fn operate(
+        self: &Arc<Self>,
+        action: &ClusterAction,
+        by: &str,
+        progress: &Progress,
+    ) -> Result<AdminReply, AdminFailure> {
+        self.execute(&action.command()?, by, progress).await
+    }
+
+    /// Like [`perform`](Self::perform), and also reports whether anything has changed, or the kind of the error.
+    pub fn execute<'a>(
         self: &'a Arc<Self>,
         arguments: &'a [String],
         by: &'a str,
         progress: &'a Progress,
-    ) -> Boxed<'a, Result<String, AdminError>> {
+    ) -> Boxed<'a, Result<AdminReply, AdminFailure>> {
         Box::pin(async move {
             if let Some(change) = commands::voting_change(arguments) {
                 return self.change_voting(change).await;
@@ -141,11 +159,11 @@ impl Manager {
                 let state = self.consensus.state().borrow().clone();
                 let written = effective::written(&state);
                 let mut change = match commands::read(&written, arguments)? {
-                    ParsedCommand::Show(text) => return Ok(text),
+                    ParsedCommand::Show(text) => return Ok(AdminReply::new(text, false)),
                     ParsedCommand::Edit(change) => self.validate_with_metadata(&written, *change, arguments).await?,
                     ParsedCommand::Wish(admin_operation) => {
                         match self.run_operation(admin_operation, by, progress).await? {
-                            AdminOutcome::Text(text) => return Ok(text),
+                            AdminOutcome::Done(reply) => return Ok(reply),
                             AdminOutcome::Change(change) => *change,
                         }
                     }
@@ -153,7 +171,7 @@ impl Manager {
                 if commands::is_unforced_move(arguments)
                     && let Some(objection) = self.unsafe_move_reason(&state, &change.configuration)
                 {
-                    return Err(AdminError::Unfit(objection));
+                    return Err(AdminError::Unfit(objection).into());
                 }
                 commands::review(&written, &mut change).map_err(AdminError::Unfit)?;
                 // A rollback restores what was accepted before, and has no --force.
@@ -163,19 +181,49 @@ impl Manager {
                 }
                 let is_forced = is_rollback || arguments.iter().any(|it| it == "--force");
                 self.check_volumes(&written, &mut change, is_forced).await?;
+                let is_same = state.revision() > 0 && commands::is_same_configuration(&written, &change.configuration);
+                let is_changed = !is_same || !change.reports.is_empty();
+                if commands::is_dry_run(arguments) {
+                    self.check_change(state.revision(), &change)?;
+                    return Ok(self.dry_run_reply(&written, change, is_changed));
+                }
                 self.announce_stops(&mut change);
                 let wait = commands::WaitCondition::of(arguments, || (written.clone(), self.plan().2));
-                match self.write(state.revision(), &change, arguments, by).await {
+                let committed = match is_changed {
+                    true => self.write(state.revision(), &change, arguments, by).await,
+                    false => self.confirm_revision(state.revision()).await,
+                };
+                match committed {
                     Err(AdminError::Refused(Refusal::Revision { .. })) => continue,
-                    written => written?,
+                    committed => committed?,
+                }
+                let revision = state.revision() + u64::from(is_changed);
+                if !is_changed && !change.sentence.starts_with(UNCHANGED) {
+                    change.hints.push(UNCHANGED.into());
                 }
                 if let Some(wait) = wait {
-                    change.hints.extend(self.wait_until_idle(&wait, state.revision(), progress).await?);
+                    change.hints.extend(self.wait_until_idle(&wait, revision, progress).await?);
                 }
-                return Ok(change_summary(&change));
+                return Ok(AdminReply {
+                    revision: Some(revision),
+                    ..AdminReply::new(change_summary(&change), is_changed)
+                });
             }
-            Err(AdminError::Busy)
+            Err(AdminError::Busy.into())
         })
+    }
+
+    fn dry_run_reply(&self, before: &Configuration, mut change: ConfigurationChange, is_changed: bool) -> AdminReply {
+        let difference = if is_changed { commands::difference(before, &change.configuration) } else { Vec::new() };
+        let summary = if is_changed {
+            "the file is valid, and would make these changes"
+        } else {
+            "the file is valid, and would change nothing"
+        };
+        change.sentence = [vec![summary.to_owned()], difference.clone()].concat().join("\n");
+        self.announce_stops(&mut change);
+        change.hints.push("this was a dry run, so nothing has changed".into());
+        AdminReply { difference: Some(difference), ..AdminReply::new(change_summary(&change), is_changed) }
     }
 
     /// Parses the command again with the metadata of its agents, which are known only after a first pass, and validates
@@ -214,13 +262,7 @@ impl Manager {
         Err(AdminError::Busy)
     }
 
-    async fn write(
-        &self,
-        from: u64,
-        change: &ConfigurationChange,
-        arguments: &[String],
-        by: &str,
-    ) -> Result<(), AdminError> {
+    fn check_change(&self, from: u64, change: &ConfigurationChange) -> Result<(), AdminError> {
         let state = self.consensus.latest();
         // A change that is based on an older revision is refused anyway, and then made again.
         if let Some(before) = state.configuration().filter(|_| state.revision() == from) {
@@ -232,7 +274,17 @@ impl Manager {
             })?;
         }
         limits::check_change(state.configuration(), &change.configuration)
-            .map_err(|excess| AdminError::Unfit(excess.to_string()))?;
+            .map_err(|excess| AdminError::Unfit(excess.to_string()))
+    }
+
+    async fn write(
+        &self,
+        from: u64,
+        change: &ConfigurationChange,
+        arguments: &[String],
+        by: &str,
+    ) -> Result<(), AdminError> {
+        self.check_change(from, change)?;
         let revision = Revision {
             number: 0,
             at: now(),
@@ -254,10 +306,11 @@ impl Manager {
         admin_operation: AdminOperation,
         by: &str,
         progress: &Progress,
-    ) -> Result<AdminOutcome, AdminError> {
+    ) -> Result<AdminOutcome, AdminFailure> {
         let state = self.consensus.state().borrow().clone();
         let (written, status) = (effective::written(&state), effective::status(&state, true));
-        let text_outcome = |text: String| Ok(AdminOutcome::Text(text));
+        let text_outcome = |text: String| Ok(AdminOutcome::Done(AdminReply::new(text, false)));
+        let acted = |text: String| Ok(AdminOutcome::Done(AdminReply::new(text, true)));
         match admin_operation {
             AdminOperation::Status { words: arguments } if arguments == [commands::NODE_LIST] => {
                 text_outcome(self.node_list())
@@ -269,34 +322,39 @@ impl Manager {
             AdminOperation::Why { service } => text_outcome(self.why(&service).unwrap_or_default()),
             AdminOperation::Votes { is_explained } => text_outcome(self.quorum_report(is_explained)),
             AdminOperation::Weigh { node, votes } => {
-                text_outcome(self.change_voting(VotingChange::Votes { node, votes: Some(votes) }).await?)
+                self.change_voting(VotingChange::Votes { node, votes: Some(votes) }).await.map(AdminOutcome::Done)
             }
             AdminOperation::Forecast { lost, cuts, bad_disks } => {
-                text_outcome(self.forecast(&lost, &cuts, &bad_disks).map_err(AdminError::Unfit)?)
+                text_outcome(self.forecast(&lost, &cuts, &bad_disks)?)
             }
-            AdminOperation::Membership(_) => Err(AdminError::Unfit(
+            AdminOperation::Membership(_) => Err(AdminFailure::new(
+                ErrorKind::Invalid,
                 "members cannot be added or removed by a configuration; use `shimai cluster join` and `shimai \
-                     cluster leave`"
-                    .into(),
+                     cluster leave`",
             )),
             AdminOperation::Restart { service, node } => {
                 // Spawn it, so that a client's disconnect cannot leave the service stopped.
                 let restart = Arc::clone(self).restart(service, node, by.to_owned(), Arc::clone(progress));
-                text_outcome(spawn(restart).await.unwrap_or_else(|_| Err(AdminError::Busy))?)
+                acted(spawn(restart).await.unwrap_or_else(|_| Err(AdminError::Busy))?)
             }
-            AdminOperation::Fence { node, stays_off } => text_outcome(self.fence(node, stays_off, by, progress).await?),
-            AdminOperation::Confirm { node } => text_outcome(self.confirm(node, by).await?),
-            AdminOperation::FencingHistory { node } => text_outcome(self.fencing_history(node.as_deref()).await),
+            AdminOperation::Fence { node, stays_off } => acted(self.fence(node, stays_off, by, progress).await?),
+            AdminOperation::Confirm { node } => acted(self.confirm(node, by).await?),
+            AdminOperation::FencingHistory { node } => {
+                text_outcome(self.fencing_history(node.as_deref()).await.to_string())
+            }
             AdminOperation::Devices => text_outcome(self.fencing_devices().await),
-            AdminOperation::Prepare { disk, nodes, is_forced } => text_outcome(
+            AdminOperation::Prepare { disk, nodes, is_forced } => acted(
                 spawn_blocking(move || prepare_pill_disk(&disk, &nodes, is_forced))
                     .await
                     .unwrap_or(Err(AdminError::Busy))?,
             ),
-            AdminOperation::CheckFencing => text_outcome(self.check_fencing().await?),
-            AdminOperation::Agents { part } => text_outcome(self.agents(&part).await),
-            AdminOperation::Describe { agent } => text_outcome(self.describe(&agent).await?),
-            AdminOperation::Leftovers { services } => text_outcome(self.leftovers(&written, &services).await),
+            AdminOperation::CheckFencing => text_outcome(lines(&self.check_fencing().await?)),
+            AdminOperation::Agents { part } => {
+                let (agents, warnings) = self.agents(&part).await;
+                text_outcome([agents, warnings].concat().join("\n"))
+            }
+            AdminOperation::Describe { agent } => text_outcome(self.describe(&agent).await?.text(&agent)),
+            AdminOperation::Leftovers { services } => text_outcome(lines(&self.leftovers(&written, &services).await)),
             AdminOperation::FencingAgents => text_outcome(self.fencing_agents().await),
             AdminOperation::Leave { service, is_lasting: is_permanent, is_for_promoted } => {
                 let change = domain::ban_from_current_nodes(
@@ -317,7 +375,7 @@ impl Manager {
                     let node = node.clone();
                     self.commit(Entry::Report(Report::Cleanup { service, node })).await?;
                 }
-                text_outcome("the failures were cleared, and the services will be probed again".into())
+                acted("the failures were cleared, and the services will be probed again".into())
             }
             AdminOperation::Failures { services, node } => {
                 text_outcome(status_text::failures(&state.status, &services, node.as_deref()))
@@ -328,7 +386,7 @@ impl Manager {
                 text_outcome(serde_json::to_string(&events).expect("timeline events have only string keys"))
             }
             AdminOperation::Save { file, .. } | AdminOperation::Load { file, text: None, .. } => {
-                Err(AdminError::Unfit(format!("the daemon cannot read {file} itself; use the `shimai` command")))
+                Err(AdminError::Unfit(format!("the daemon cannot read {file} itself; use the `shimai` command")).into())
             }
             AdminOperation::Load { file, text: Some(text), replaces, is_forced } => {
                 let change = commands::import(&written, &text, replaces);
@@ -345,16 +403,7 @@ impl Manager {
                 }
                 text_outcome(text.trim_end().to_owned())
             }
-            AdminOperation::Difference { from, to } => {
-                let latest = state.revision();
-                let to = to.unwrap_or(latest);
-                let from = from.unwrap_or(to.saturating_sub(1));
-                let of = |number: u64| {
-                    let revision = state.revisions.iter().find(|revision| revision.number == number);
-                    revision.map(|revision| revision.configuration.clone()).ok_or(AdminError::Revision(number))
-                };
-                text_outcome(commands::difference(&of(from)?, &of(to)?).join("\n"))
-            }
+            AdminOperation::Difference { from, to } => text_outcome(difference(&state, from, to)?.join("\n")),
             AdminOperation::Return { to } => {
                 let revision = state.revisions.iter().find(|revision| revision.number == to);
                 let revision = revision.ok_or(AdminError::Revision(to))?;
@@ -367,7 +416,8 @@ impl Manager {
                 })))
             }
             AdminOperation::Debug { service, operation } => {
-                text_outcome(self.call_agent_manually(&written, &service, &operation).await?)
+                let text = self.call_agent_manually(&written, &service, &operation).await?;
+                if operation == "monitor" { text_outcome(text) } else { acted(text) }
             }
         }
     }
@@ -455,9 +505,9 @@ impl Manager {
     }
 }
 
-/// The result of an admin operation: text to print, or a change to commit.
+/// The result of an admin operation: its reply, or a change to commit.
 enum AdminOutcome {
-    Text(String),
+    Done(AdminReply),
     Change(Box<ConfigurationChange>),
 }
 
@@ -467,4 +517,20 @@ fn change_summary(change: &ConfigurationChange) -> String {
         let _ = write!(text, "\n{hint}");
     }
     text
+}
+
+/// The lines of `config diff`. By default it compares the latest revision with the one before.
+pub(super) fn difference(state: &ClusterState, from: Option<u64>, to: Option<u64>) -> Result<Vec<String>, AdminError> {
+    let latest = state.revision();
+    let to = to.unwrap_or(latest);
+    let from = from.unwrap_or(to.saturating_sub(1));
+    let of = |number: u64| {
+        let revision = state.revisions.iter().find(|revision| revision.number == number);
+        revision.map(|revision| revision.configuration.clone()).ok_or(AdminError::Revision(number))
+    };
+    Ok(commands::difference(&of(from)?, &of(to)?))
+}
+
+pub(super) fn lines(items: &[impl ToString]) -> String {
+    items.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }

@@ -6,16 +6,19 @@
 //! Not here: choosing devices (`cluster::fencing`).
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
+use serde::Serialize;
+use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::admin::{AdminError, Progress};
 use super::fencing::check::FencingFinding;
 use super::fencing::pill;
 use super::member::{MemberRequest, message};
-use super::{Manager, status};
+use super::{AdminFailure, Manager, status};
 use shimai_cluster::effective;
 use shimai_cluster::fencing::device::FenceDevice;
 use shimai_cluster::fencing::machine::{Event, FenceRequest, Fencer};
@@ -25,12 +28,47 @@ use shimai_cluster::report::timeline;
 use shimai_cluster::report::timeline::FencingStage;
 use shimai_cluster::state::Entry;
 use shimai_io::clock;
+use shimai_model::error_kind::ErrorKind;
 
 /// The interval for polling the progress of fencing.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The timeout for a sole voter to elect itself.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The fencing operations that the members remember.
+#[derive(Default, Serialize)]
+pub(super) struct FencingHistory {
+    history: Vec<FencingEntry>,
+    /// The members that could not be asked.
+    unreachable: Vec<String>,
+}
+
+/// One fencing operation. Members send only its text.
+#[derive(Serialize)]
+#[serde(rename_all = "kebab-case")]
+struct FencingEntry {
+    node: String,
+    reported_by: String,
+    summary: String,
+    attempts: Vec<String>,
+}
+
+impl fmt::Display for FencingHistory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut lines = Vec::new();
+        for FencingEntry { node, summary, attempts, .. } in &self.history {
+            lines.push(format!("{node}: {summary}"));
+            lines.extend(attempts.iter().map(|attempt| format!("  {attempt}")));
+        }
+        lines.extend(self.unreachable.iter().map(|name| format!("cannot query {name} now")));
+        if lines.is_empty() {
+            f.write_str("no node has been fenced since the daemons started")
+        } else {
+            f.write_str(&lines.join("\n"))
+        }
+    }
+}
 
 impl Manager {
     /// Fences a node, and waits until that has succeeded or every attempt has failed.
@@ -126,30 +164,35 @@ impl Manager {
     }
 
     /// The fencing history, collected from every reachable member.
-    pub(super) async fn fencing_history(&self, node: Option<&str>) -> String {
-        let mut lines = Vec::new();
+    pub(super) async fn fencing_history(&self, node: Option<&str>) -> FencingHistory {
+        let mut found = FencingHistory::default();
         for (name, member) in self.consensus().members() {
             if !status::has_recent_contact(clock::now(), &member) {
-                lines.push(format!("cannot query {name} now"));
+                found.unreachable.push(name);
                 continue;
             }
             let reply =
                 self.consensus().call(&name, message::FENCING_HISTORY, Vec::new(), message::QUICK_REPLY_TIMEOUT).await;
             let history = reply.ok().and_then(|body| message::decode::<Vec<String>>(&body).ok()).unwrap_or_default();
-            let mut matches = true;
-            for line in history {
-                // The attempts are indented below the line of their node.
-                if !line.starts_with(' ') {
-                    matches = node.is_none_or(|node| line.starts_with(&format!("{node}: ")));
+            // The attempts are indented below the line of their node.
+            for lines in history.chunk_by(|_, next| next.starts_with(' ')) {
+                let (target, summary) = lines[0].split_once(": ").unwrap_or_default();
+                if node.is_none_or(|node| node == target) {
+                    let attempts = lines[1..].iter().map(|line| line.trim_start().to_owned()).collect();
+                    found.history.push(FencingEntry {
+                        node: target.into(),
+                        reported_by: name.clone(),
+                        summary: summary.into(),
+                        attempts,
+                    });
                 }
-                lines.extend(matches.then_some(line));
             }
         }
-        if lines.is_empty() { "no node has been fenced since the daemons started".to_owned() } else { lines.join("\n") }
+        found
     }
 
     /// Checks that fencing would work, and returns the findings. Any problem makes it an error.
-    pub(super) async fn check_fencing(&self) -> Result<String, AdminError> {
+    pub(super) async fn check_fencing(&self) -> Result<Vec<FencingFinding>, AdminFailure> {
         let mut findings = self.fencing.check(&self.nodes()).await;
         let written = effective::written(&self.consensus().state().borrow());
         let mut problem = |message: String| {
@@ -163,10 +206,10 @@ impl Manager {
         if !written.options.fences {
             problem("lost nodes are not fenced until `shimai property set stonith-enabled=true`".into());
         }
-        let text = findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+        let text = super::admin::lines(&findings);
         match findings.iter().all(|finding| finding.is_good) {
-            true => Ok(text),
-            false => Err(AdminError::Unfit(format!("the fencing check found problems\n{text}"))),
+            true => Ok(findings),
+            false => Err(AdminFailure::new(ErrorKind::Failed, format!("the fencing check found problems\n{text}"))),
         }
     }
 
@@ -178,6 +221,17 @@ impl Manager {
             fencing.device_lines().into_iter().chain(levels).collect::<Vec<_>>()
         });
         format!("{}\n{}", lines.await.join("\n"), self.fencing_history(None).await)
+    }
+
+    /// The JSON form of [`fencing_devices`](Self::fencing_devices).
+    pub(super) async fn fencing_devices_json(&self) -> Value {
+        let (nodes, history) = (self.nodes(), self.fencing_history(None).await);
+        let output = self.fencing.look(move |fencing, _| {
+            let devices: Value = fencing.devices().iter().map(|it| json!({ "id": it.name, "agent": it.agent })).collect();
+            let nodes: Value = nodes.iter().map(|(name, it)| json!({ "name": name, "levels": fencing.levels_of(name, it) })).collect();
+            json!({ "devices": devices, "nodes": nodes, "history": history.history, "unreachable": history.unreachable })
+        });
+        output.await
     }
 
     /// All configured nodes with their attributes.

@@ -19,6 +19,7 @@ mod health;
 mod heartbeat;
 mod identity;
 pub mod joining;
+mod json;
 mod member;
 mod node_changes;
 mod node_queries;
@@ -26,6 +27,7 @@ mod predictions;
 pub mod program;
 mod proposals;
 mod replacement;
+mod reply;
 mod restart;
 #[cfg(test)]
 #[path = "../../../tests/compat/samples.rs"]
@@ -57,6 +59,7 @@ use fencing::service::FencingService;
 pub use identity::exports as export_tls;
 pub use member::message::ROLLOUT;
 use member::{ControllerThread, MemberContext, MemberRequest, MemberTask};
+pub use reply::{AdminFailure, AdminReply};
 use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
 use shimai_cluster::controller::{FORCE_TIMEOUT, Resumption};
 use shimai_cluster::grants::{Grantee, LeaseTiming};

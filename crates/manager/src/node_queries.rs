@@ -5,20 +5,20 @@
 //!
 //! Not here: interpreting the replies (`cluster::agent::catalogue`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::Manager;
-use super::admin::AdminError;
 use super::agents::{AgentHost, DescribeError};
 use super::consensus::MemberCall;
 use super::fencing::agents::{AgentError, FenceAgents};
 use super::member::message;
 use super::status::has_recent_contact;
+use super::{AdminFailure, Manager};
 use shimai_cluster::agent::catalogue::{AgentCatalogue, Description, changed_agents};
 use shimai_cluster::agent::{self, Native};
 use shimai_cluster::configuration::Configuration;
@@ -26,6 +26,7 @@ use shimai_cluster::effective;
 use shimai_cluster::state::MemberKind;
 use shimai_io::clock;
 use shimai_io::task::spawn;
+use shimai_model::error_kind::ErrorKind;
 
 /// The timeout for a node's reply, slightly longer than its own timeout for agent metadata.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(35);
@@ -38,6 +39,27 @@ enum MachineQuery {
     Describe(String),
     /// Finds the remains of the service in this monitor call. The reply is a list of lines.
     Leftovers(Box<agent::AgentCall>),
+}
+
+/// What remains of services on one node.
+#[derive(Serialize)]
+pub(super) struct Leftovers {
+    name: String,
+    /// The findings for each service that has any.
+    leftovers: BTreeMap<String, Vec<String>>,
+    /// Why the findings are incomplete.
+    error: Option<String>,
+}
+
+impl fmt::Display for Leftovers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (node, mut lines) = (&self.name, Vec::new());
+        for (service, found) in &self.leftovers {
+            lines.extend(found.iter().map(|what| format!("{node}: {service}: {what}")));
+        }
+        lines.extend(self.error.clone());
+        if lines.is_empty() { write!(f, "{node}: nothing was found") } else { f.write_str(&lines.join("\n")) }
+    }
 }
 
 /// Handles a member's query in a separate task.
@@ -95,17 +117,17 @@ impl Manager {
     }
 
     /// Returns the output of `resource describe`: the description of a resource agent.
-    pub(super) async fn describe(&self, agent: &str) -> Result<String, AdminError> {
+    pub(super) async fn describe(&self, agent: &str) -> Result<Description, AdminFailure> {
         match self.description(agent).await {
-            None => Err(AdminError::Unfit("no node is reachable".into())),
-            Some(Description::Unusable(why)) => Err(AdminError::Unfit(why)),
-            Some(found) => Ok(found.text(agent)),
+            None => Err(AdminFailure::new(ErrorKind::Unavailable, "no node is reachable")),
+            Some(Description::Unusable(why)) => Err(AdminFailure::new(ErrorKind::NotFound, why)),
+            Some(found) => Ok(found),
         }
     }
 
     /// Returns the output of `resource agents`: the built-in and installed agents whose names contain `part`, ignoring
-    /// case.
-    pub(super) async fn agents(&self, part: &str) -> String {
+    /// case, and a warning for each node that did not reply.
+    pub(super) async fn agents(&self, part: &str) -> (Vec<String>, Vec<String>) {
         let mut names: BTreeSet<String> = Native::all().map(|kind| format!("shimai:{}", kind.name())).collect();
         let mut silent = Vec::new();
         for node in self.queried_nodes() {
@@ -115,31 +137,29 @@ impl Manager {
             }
         }
         names.retain(|name| name.to_lowercase().contains(&part.to_lowercase()));
-        names.into_iter().chain(silent).collect::<Vec<_>>().join("\n")
+        (names.into_iter().collect(), silent)
     }
 
     /// Returns the output of `service leftovers`: asks the nodes what remains of `services` on them.
-    pub(super) async fn leftovers(&self, configuration: &Configuration, services: &[String]) -> String {
-        let mut lines = Vec::new();
+    pub(super) async fn leftovers(&self, configuration: &Configuration, services: &[String]) -> Vec<Leftovers> {
+        let mut nodes = Vec::new();
         for node in self.queried_nodes() {
-            let before = lines.len();
+            let (mut leftovers, mut error) = (BTreeMap::new(), None);
             for service in services {
                 let Some(monitor_call) = effective::manual_call(configuration, service, "monitor", &node) else {
                     continue;
                 };
                 match self.query_node::<Vec<String>>(&node, &MachineQuery::Leftovers(Box::new(monitor_call))).await {
-                    Ok(found) => lines.extend(found.iter().map(|what| format!("{node}: {service}: {what}"))),
+                    Ok(found) => leftovers.extend((!found.is_empty()).then(|| (service.clone(), found))),
                     Err(why) => {
-                        lines.push(format!("{why}; the service may still be running there"));
+                        error = Some(format!("{why}; the service may still be running there"));
                         break;
                     }
                 }
             }
-            if lines.len() == before {
-                lines.push(format!("{node}: nothing was found"));
-            }
+            nodes.push(Leftovers { name: node, leftovers, error });
         }
-        lines.join("\n")
+        nodes
     }
 
     /// The members that can run services, this one first.

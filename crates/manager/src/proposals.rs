@@ -65,6 +65,29 @@ impl Manager {
         Ok(self.propose_repeatedly(&entry).await?.result?)
     }
 
+    /// Confirms with a majority that `from` is the latest revision, and fails with [`Refusal::Revision`] if it is not.
+    ///
+    /// This member's state may lag, so it cannot report alone that a command changes nothing. It proposes a change of a revision
+    /// that cannot exist, which members of every release refuse with the number of the latest one.
+    pub(super) async fn confirm_revision(&self, from: u64) -> Result<(), AdminError> {
+        let (by, sentence, configuration) = Default::default();
+        let revision = Revision { number: 0, at: super::status::now(), by, sentence, configuration };
+        match self.propose_repeatedly(&Entry::Configure { from: u64::MAX, revision }).await?.result {
+            Err(Refusal::Revision { latest, .. }) if latest == from => Ok(()),
+            result => {
+                self.catch_up(from).await;
+                Ok(result?)
+            }
+        }
+    }
+
+    /// Waits for a limited time until this member has applied a revision after `from`.
+    async fn catch_up(&self, from: u64) {
+        let mut states = self.consensus.state();
+        let _ =
+            timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|state| state.revision() > from).await.is_ok() }).await;
+    }
+
     /// Commits a configuration, exactly once, as the revision after `from`.
     ///
     /// Fails with [`Refusal::Revision`] only if it is certain that another change took that place.
@@ -75,9 +98,7 @@ impl Manager {
         if !matches!(result, Ok(()) | Err(Refusal::Revision { .. })) {
             return Ok(result?);
         }
-        let mut states = self.consensus.state();
-        let _ =
-            timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|state| state.revision() > from).await.is_ok() }).await;
+        self.catch_up(from).await;
         if result.is_ok() || !is_repeated {
             return Ok(result?);
         }

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Manager;
 use super::consensus::{MemberStatus, PathState, PathStatus};
 use super::member::message;
+use super::{AdminFailure, Manager};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::fencing::unfencing;
 use shimai_cluster::plan::Plan;
@@ -19,6 +19,7 @@ use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_cluster::status::{Status, Timestamp};
 use shimai_cluster::{catalog, differences, effective, schedule, self_stop, why_as_written};
 use shimai_io::clock;
+use shimai_model::error_kind::ErrorKind;
 use shimai_model::time::Instant;
 
 /// The silence after which the status shows a member as missing. The leader decides sooner, but a display is slightly
@@ -162,9 +163,14 @@ impl Manager {
     }
 
     /// Predicts the effect of lost members, cut links and failed disks, as text.
-    pub(super) fn forecast(&self, lost: &[String], cuts: &[String], bad_disks: &[String]) -> Result<String, String> {
+    pub(super) fn forecast(
+        &self,
+        lost: &[String],
+        cuts: &[String],
+        bad_disks: &[String],
+    ) -> Result<String, AdminFailure> {
         let state = self.consensus().state().borrow().clone();
-        let trouble = SimulatedFailures::parse(&state, lost, cuts, bad_disks)?;
+        let trouble = simulated_failures(&state, lost, cuts, bad_disks)?;
         Ok(forecast(&state, &self.electorate(&state), &trouble, now()))
     }
 
@@ -215,4 +221,13 @@ fn path_line(now: Instant, path: &PathStatus) -> PathLine {
     };
     let for_s = now.since(path.since).as_secs_f64();
     PathLine { address: path.address.to_string(), is_up: why.is_none(), for_s, round_trip_ms, why }
+}
+
+pub(super) fn simulated_failures(
+    state: &ClusterState,
+    lost: &[String],
+    cuts: &[String],
+    bad_disks: &[String],
+) -> Result<SimulatedFailures, AdminFailure> {
+    SimulatedFailures::parse(state, lost, cuts, bad_disks).map_err(|why| AdminFailure::new(ErrorKind::Invalid, why))
 }

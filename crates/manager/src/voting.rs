@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{AdminError, Manager};
+use super::{AdminError, AdminFailure, AdminReply, Manager};
 use shimai_cluster::report::health::HealthWarning;
 use shimai_cluster::state::{ClusterState, Entry, MemberKind, Refusal};
 use shimai_cluster::voting::{self, VotingChange};
+use shimai_model::error_kind::ErrorKind;
 
 /// How long a command waits for its effect. It is below the 60 s after which `shimai` gives up.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -21,8 +22,10 @@ const SHOWN_DISTANCE_MIN: Duration = Duration::from_millis(25);
 
 impl Manager {
     /// Commits a change unless the cluster would lose quorum, and waits until the new votes count.
-    pub(super) async fn change_voting(&self, change: VotingChange) -> Result<String, AdminError> {
+    pub(super) async fn change_voting(&self, change: VotingChange) -> Result<AdminReply, AdminFailure> {
         self.check_voting_change(&change)?;
+        let rules = |state: &ClusterState| (state.votes.clone(), state.catalog().voters_max);
+        let before = rules(&self.consensus.latest());
         if let VotingChange::Votes { node, votes: Some(votes @ 1..) } = &change {
             // Members of every release apply this entry.
             self.commit(Entry::Votes { node: node.clone(), votes: *votes }).await?;
@@ -32,14 +35,16 @@ impl Manager {
                 edit.change_voting(change.clone());
                 Ok(())
             });
-            committed.await.map_err(|error| AdminError::Unfit(error.message))?;
+            committed.await.map_err(|error| AdminFailure::new(error.kind(), error.message))?;
         }
         if !self.wait_for_votes().await {
-            return Err(AdminError::Unfit(
-                "the change is stored, but the votes have not changed yet; see `shimai quorum status`".into(),
+            return Err(AdminFailure::new(
+                ErrorKind::Unfinished,
+                "the change is stored, but the votes have not changed yet; see `shimai quorum status`",
             ));
         }
-        Ok(format!("After the change:\n{}", self.quorum_report(true)))
+        let is_changed = rules(&self.consensus.latest()) != before;
+        Ok(AdminReply::new(format!("After the change:\n{}", self.quorum_report(true)), is_changed))
     }
 
     fn check_voting_change(&self, change: &VotingChange) -> Result<(), AdminError> {

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::Manager;
-use super::admin::{AdminError, Progress};
+use super::admin::Progress;
 use super::status::now;
+use super::{AdminFailure, Manager};
 use shimai_cluster::commands::WaitCondition;
 use shimai_cluster::{domain, effective};
+use shimai_model::error_kind::ErrorKind;
 
 /// The shortest time between two checks, each of which runs the scheduler.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -19,52 +20,62 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 impl Manager {
-    /// Waits until the cluster is idle at a revision after `from`, and returns lines that describe the result.
+    /// Waits until the cluster is idle at `revision` or a later one, and returns lines that describe the result.
     pub(super) async fn wait_until_idle(
         &self,
         wait: &WaitCondition,
-        from: u64,
+        revision: u64,
         progress: &Progress,
-    ) -> Result<Vec<String>, AdminError> {
+    ) -> Result<Vec<String>, AdminFailure> {
         let (mut states, mut pending) = (self.consensus.state(), String::new());
         let outcome = timeout(wait.timeout, async {
             loop {
-                match self.idle_outcome(wait, from) {
-                    Ok(outcome) => return outcome,
-                    Err(next) => pending = next,
+                match self.check_idle(wait, revision)? {
+                    Activity::Idle(lines) => return Ok(lines),
+                    Activity::Busy(next) => pending = next,
                 }
                 progress(pending.clone());
                 if matches!(timeout(CHECK_INTERVAL_MAX, states.changed()).await, Ok(Err(_))) {
-                    return Err("the cluster manager of this node has stopped".to_owned());
+                    return Err(no_effect(ErrorKind::Unfinished, "the cluster manager of this node has stopped"));
                 }
                 sleep(CHECK_INTERVAL_MIN).await;
             }
         })
         .await;
         let limit = format!("{:?}", wait.timeout);
-        match outcome {
-            Ok(Ok(lines)) => Ok(lines),
-            Ok(Err(why)) => Err(AdminError::Unfit(format!("the change is saved, but has not taken effect: {why}"))),
-            Err(_) => Err(AdminError::Unfit(format!(
+        outcome.unwrap_or_else(|_| {
+            let message = format!(
                 "the change is saved, but the cluster is still busy after {limit}: {pending}; see `shimai cluster status`"
-            ))),
-        }
+            );
+            Err(AdminFailure::new(ErrorKind::Unfinished, message))
+        })
     }
 
-    /// The outcome if the cluster is idle, or else what it is busy with.
-    fn idle_outcome(&self, wait: &WaitCondition, from: u64) -> Result<Result<Vec<String>, String>, String> {
+    /// Fails if the cluster is idle, and the command has not had its effect.
+    fn check_idle(&self, wait: &WaitCondition, revision: u64) -> Result<Activity, AdminFailure> {
         let has_quorum = *self.consensus.has_quorum().borrow();
         let (state, configuration, plan) = self.plan();
-        if !has_quorum || state.revision() <= from {
-            return Err("waiting for quorum".into());
+        if !has_quorum || state.revision() < revision {
+            return Ok(Activity::Busy("waiting for quorum".into()));
         }
         if let Some(pending) = WaitCondition::pending(&plan) {
-            return Err(pending);
+            return Ok(Activity::Busy(pending));
         }
         let status = effective::status(&state, true);
         // A move leaves no constraint, so the resource may be about to move on.
         let hints = domain::settle(&effective::written(&state), &status, now(), &plan).map(|change| change.hints);
-        let outcome = wait.outcome(&configuration, &status, &plan);
-        Ok(outcome.map(|lines| [lines, hints.unwrap_or_default()].concat()))
+        let lines = wait.outcome(&configuration, &status, &plan).map_err(|why| no_effect(ErrorKind::Failed, &why))?;
+        Ok(Activity::Idle([lines, hints.unwrap_or_default()].concat()))
     }
+}
+
+enum Activity {
+    /// The lines that describe the result.
+    Idle(Vec<String>),
+    /// What the cluster is busy with.
+    Busy(String),
+}
+
+fn no_effect(kind: ErrorKind, why: &str) -> AdminFailure {
+    AdminFailure::new(kind, format!("the change is saved, but has not taken effect: {why}"))
 }

@@ -413,6 +413,8 @@ pub(super) fn save(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result
 pub(super) fn load(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let text =
         cursor.option(super::TEXT_PREFIX.trim_end_matches('='), "a text")?.map(|argument| argument.text.to_owned());
+    // The manager acts on it; see `is_dry_run`.
+    cursor.flag("--dry-run");
     let (replaces, is_forced) = (cursor.flag("--replace"), cursor.flag("--force"));
     admin_outcome(AdminOperation::Load { file: cursor.next("a file")?.text.to_owned(), text, replaces, is_forced })
 }

@@ -8,7 +8,7 @@ use super::draft::Draft;
 use super::error::CommandError;
 use super::repeats::{add_once, exists};
 use crate::configuration::option_value::ALERT_KINDS;
-use crate::configuration::{Alert, Recipient};
+use crate::configuration::{Alert, Configuration, Recipient};
 
 /// Handles the command `alert create path=PATH [id=ID] [options NAME=VALUE...] [meta NAME=VALUE...]`.
 pub(super) fn create(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
@@ -135,4 +135,10 @@ pub(super) fn recipient_remove(
         }
     }
     Ok(HandlerOutcome::Changed(format!("{} was removed", super::resource::join_arguments(&ids))))
+}
+
+/// Handles the command `alert list`.
+pub(super) fn list(draft: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let alerts = Configuration { alerts: draft.configuration.alerts.clone(), ..Configuration::default() };
+    Ok(HandlerOutcome::Text(super::render(&alerts).join("\n")))
 }

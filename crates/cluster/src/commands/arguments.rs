@@ -103,6 +103,11 @@ impl<'a> ArgumentCursor<'a> {
         self.arguments.len() < before
     }
 
+    /// Removes the arguments that `is_kept` does not select.
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
+        self.arguments.retain(|argument| is_kept(argument.text));
+    }
+
     /// Removes `--name value` or `--name=value` from any position, and returns the value.
     pub(super) fn option(&mut self, name: &str, what: &'static str) -> Result<Option<Argument<'a>>, CommandError> {
         let value = |argument: &Argument<'a>| argument.text.strip_prefix(name)?.strip_prefix('=');

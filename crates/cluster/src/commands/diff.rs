@@ -55,3 +55,14 @@ fn longest_common_subsequence<'a>(one: &'a [String], other: &[String]) -> Vec<&'
     }
     found
 }
+
+/// Whether two configurations are equal, apart from the order of their location constraints, which a repeated command changes.
+#[must_use]
+pub fn is_same_configuration(one: &Configuration, other: &Configuration) -> bool {
+    let sorted = |configuration: &Configuration| {
+        let mut sorted = configuration.clone();
+        sorted.locations.sort_by(|one, other| one.id.cmp(&other.id));
+        sorted
+    };
+    one.services == other.services && sorted(one) == sorted(other)
+}

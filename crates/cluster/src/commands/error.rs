@@ -5,7 +5,21 @@ use std::fmt;
 use thiserror::Error;
 
 use super::check::ConfigurationError;
+use shimai_model::error_kind::ErrorKind;
 use shimai_model::names;
+
+/// The kinds of argument that name an object. Any other unknown argument is a misspelled keyword.
+const OBJECTS: [&str; 9] = [
+    "resource",
+    "template",
+    "node",
+    "constraint",
+    "alert",
+    "recipient",
+    "domain",
+    "level",
+    "operation of this resource",
+];
 
 /// The most choices that a message lists. With more, it only suggests the closest one.
 const LISTED_MAX: usize = 12;
@@ -150,6 +164,17 @@ pub enum Inapplicable {
 }
 
 impl CommandError {
+    /// The kind, on which a program can rely.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Unknown { what, word, .. } if OBJECTS.contains(what) && !word.starts_with('-') => ErrorKind::NotFound,
+            Self::Taken { .. } => ErrorKind::Exists,
+            Self::Unfit { why: Inapplicable::IsUsedBy(_) | Inapplicable::HasHeirs(_), .. } => ErrorKind::InUse,
+            _ => ErrorKind::Invalid,
+        }
+    }
+
     /// The index of the wrong or missing argument, from 0. `None` if no single argument is at fault.
     #[must_use]
     pub const fn place(&self) -> Option<usize> {

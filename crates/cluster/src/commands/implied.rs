@@ -10,12 +10,9 @@ use crate::scheduler::volume_users::{self, ImpliedConstraints};
 pub(super) fn lines(configuration: &Configuration, only: Option<&str>) -> Vec<String> {
     let mut lines = Vec::new();
     let all = volume_users::implied(&domain::compile(configuration));
-    for ImpliedConstraints { cause, provider, colocation, order, is_contradicted } in all {
+    let selected = all.into_iter().filter(|it| only.is_none_or(|id| it.concerns(id)));
+    for ImpliedConstraints { cause, provider, colocation, order, is_contradicted } in selected {
         let (user, resource) = (&cause.user, &cause.resource);
-        let dependent = colocation.iter().map(|it| &it.dependent);
-        if only.is_some_and(|only| dependent.chain([user, resource, &provider]).all(|it| it != only)) {
-            continue;
-        }
         let (colocations, orders) = (colocation.into_iter().collect(), order.into_iter().collect());
         let constraints = Configuration { colocations, orders, ..Configuration::default() };
         for command in render::constraints(&constraints, None) {

@@ -16,6 +16,7 @@ use crate::cib::{CibError, Element};
 use crate::configuration::options::{self, PROPERTIES};
 use crate::configuration::tree::{all, find};
 use crate::configuration::{ClusterOptions, Configuration, Node};
+use shimai_model::error_kind::ErrorKind;
 
 /// The prefix of the argument that carries a file's text to the daemon.
 pub const TEXT_PREFIX: &str = "--text=";
@@ -54,6 +55,19 @@ pub enum ImportError {
     /// The file has no commands. That is probably a failed copy, and with `--replace` it would stop everything.
     #[error("the file contains no commands")]
     Empty,
+}
+
+impl ImportError {
+    /// The kind, on which a program can rely.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Line(LineError { source: text::LineErrorKind::Word(error), .. }) => error.kind(),
+            Self::Command { source, .. } => source.kind(),
+            Self::Stranger(_) => ErrorKind::NotFound,
+            _ => ErrorKind::Invalid,
+        }
+    }
 }
 
 /// Applies a text of commands or a CIB to a configuration. With `replaces`, starts from only its nodes.

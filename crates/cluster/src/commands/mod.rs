@@ -9,11 +9,13 @@
 //!
 //! Not here: executing operations (`AdminOperation` only describes them), and scheduling (`schedule`).
 
+mod action;
 mod admin_operation;
 mod alert;
 mod arguments;
 pub mod catalogue;
 mod check;
+mod conditional;
 mod constraint;
 mod create;
 mod diff;
@@ -24,6 +26,7 @@ pub mod foreign;
 mod hazard;
 mod implied;
 mod import;
+pub(crate) mod json;
 pub mod limits;
 mod listing;
 mod membership;
@@ -45,17 +48,20 @@ mod text;
 mod wait;
 
 pub use crate::configuration::options::{META, OptionRow, PROPERTIES};
+pub use action::ClusterAction;
 pub use admin_operation::{AdminOperation, Since, TimelineOptions};
 pub use check::{ConfigurationError, check};
-pub use diff::difference;
+pub use conditional::{IF_EXISTS, IF_NOT_EXISTS};
+pub use diff::{difference, is_same_configuration};
 pub use error::{CommandError, Inapplicable};
 pub use hazard::{Hazard, hazards};
 pub use import::{ImportError, TEXT_PREFIX, import};
+pub use json::query_json;
 pub use listing::{NODE_LIST, node_list};
 pub use membership::{MembershipCommand, voting_change};
 pub use render::{mask_secret_arguments, render, without_secrets};
 pub use safety::review;
-pub use table::{COMMANDS, CommandSpec, explain, help, is_unforced_move, manual};
+pub use table::{COMMANDS, CommandSpec, explain, help, is_dry_run, is_unforced_move, manual};
 pub use text::{LineError, LineErrorKind};
 pub use wait::{WaitCondition, is_wait_option};
 

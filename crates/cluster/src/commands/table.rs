@@ -7,8 +7,8 @@ use super::draft::Draft;
 use super::error::{CommandError, unknown};
 use super::service_control::ServiceOperation;
 use super::{
-    HandlerOutcome, admin_operation, alert, constraint, create, fencing_level, membership, node, property, resource,
-    resource_set, rule, service, template,
+    HandlerOutcome, admin_operation, alert, conditional, constraint, create, fencing_level, membership, node, property,
+    resource, resource_set, rule, service, template,
 };
 use crate::configuration::options::{META, OptionRow, PROPERTIES};
 
@@ -22,7 +22,7 @@ pub struct CommandSpec {
     pub sentence: &'static str,
     /// Example arguments that work.
     pub example: &'static str,
-    handler: fn(&mut Draft, &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError>,
+    pub(super) handler: fn(&mut Draft, &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError>,
 }
 
 macro_rules! commands {
@@ -242,6 +242,8 @@ pub const COMMANDS: &[CommandSpec] = commands! {
 
     "alert create" "path=PATH [id=NAME] [options NAME=VALUE...] [meta timeout=TIME enabled=true|false timestamp-format=FORMAT kinds=KIND,...]" alert::create,
         "Runs a program on node, fencing, resource and attribute events." "path=/usr/local/bin/page id=page options channel=ops meta timeout=10s kinds=nodes,fencing";
+    "alert list" "" alert::list,
+        "Shows alerts and their recipients as the commands that create them." "";
     "alert update" "ID [path=PATH] [options ...] [meta ...]" alert::update,
         "Changes an alert." "mail meta enabled=false";
     "alert remove" "ID..." alert::remove,
@@ -288,8 +290,8 @@ pub const COMMANDS: &[CommandSpec] = commands! {
         "Shows the configuration as the commands that create it, or as a Pacemaker CIB." "";
     "config save" "[FILE] [--xml] [--secrets]" admin_operation::save,
         "Saves the configuration, including secrets, to a file that only its owner can read. Without FILE, it is the same as `config show`." "lab.shimai";
-    "config load" "FILE [--replace] [--force]" admin_operation::load,
-        "Applies a file of commands or a CIB (- for standard input) atomically, as one revision. With --replace, it replaces the whole configuration." "lab.shimai --replace";
+    "config load" "FILE [--replace] [--force] [--dry-run]" admin_operation::load,
+        "Applies a file of commands or a CIB (- for standard input) atomically, as one revision. With --replace, it replaces the whole configuration.\nWith --dry-run, it checks the file and shows what would change." "lab.shimai --replace";
     "config lint" "" property::lint,
         "Reports settings that are valid but risky, and how to fix them." "";
     "config history" "" admin_operation::revisions,
@@ -466,9 +468,13 @@ pub(super) fn run_command(draft: &mut Draft, arguments: &[String]) -> Result<Han
         cursor.flag("--force");
     }
     super::wait::take(spec, &mut cursor)?;
-    let outcome = (spec.handler)(draft, &mut cursor)?;
-    cursor.expect_end()?;
-    Ok(outcome)
+    conditional::run(spec, draft, &mut cursor, arguments)
+}
+
+/// Whether a command only asks what it would change.
+#[must_use]
+pub fn is_dry_run(arguments: &[String]) -> bool {
+    match_length("config load", arguments).is_some() && arguments.iter().any(|argument| argument == "--dry-run")
 }
 
 /// Commands that ask for a planned move.
@@ -496,7 +502,7 @@ pub fn explain(arguments: &[String]) -> Result<String, CommandError> {
         && (count > 1 || spec.path == arguments[..count].join(" "))
     {
         let CommandSpec { path, grammar: syntax, sentence: description, example, .. } = spec;
-        let description = [*description, super::wait::help(spec)].concat();
+        let description = [*description, super::wait::help(spec), conditional::help(spec)].concat();
         let text = format!("shimai {path} {syntax}\n\n{description}\n\nFor example: shimai {path} {example}\n");
         return Ok(text.replace(" \n", "\n"));
     }
@@ -514,7 +520,7 @@ fn overview(specs: Vec<&CommandSpec>) -> String {
     let mut text = String::new();
     let width = specs.iter().map(|spec| spec.path.len()).max().unwrap_or_default();
     for spec in specs {
-        let _ = writeln!(text, "  {:width$}  {}", spec.path, spec.sentence);
+        let _ = writeln!(text, "  {:width$}  {}", spec.path, spec.sentence.lines().next().unwrap_or_default());
     }
     text
 }
@@ -537,7 +543,7 @@ pub fn manual() -> String {
         }
         let CommandSpec { path, grammar: syntax, sentence: description, example, .. } = spec;
         let _ = write!(text, "`{}`  \n{description}", format!("{path} {syntax}").trim_end());
-        text.push_str(super::wait::help(spec));
+        text.extend([super::wait::help(spec), conditional::help(spec)]);
         if !example.is_empty() {
             let _ = write!(text, " Example: `{path} {example}`");
         }
@@ -565,5 +571,6 @@ fn rows<T: Default>(text: &mut String, title: &str, table: &[OptionRow<T>]) {
 const MANUAL_INTRODUCTION: &str = "# Cluster commands\n
 Each command on this page is an argument of `shimai`, and works on any member. Most follow the syntax of `pcs`.
 The configuration is a list of these commands: `shimai config show` prints it, and `shimai config load` also accepts `pcs` commands.
+Every command takes `--json`; see [Scripts](../guide/scripts.md).
 This page is generated by `shimai help --page` from `crates/cluster/src/commands/table.rs`.
 ";

@@ -5,6 +5,7 @@
 //!
 //! `manager` determines which members are currently reachable.
 
+mod json;
 mod partitions;
 mod prediction;
 mod risks;
@@ -13,6 +14,7 @@ mod volume;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
+pub use self::json::{forecast_json, losses_json};
 use self::prediction::{Prediction, Predictor};
 pub use self::risks::{LossRisk, PlannedChange, explain_losses, loss_risks, stop_warnings};
 use crate::grants::FailoverMethod;
@@ -63,18 +65,17 @@ impl SimulatedFailures {
                 ))
             };
             let found = text.match_indices('-').find_map(|(at, _)| both(at)).filter(|(one, other)| one != other);
-            let (one, other) = found.ok_or(format!(
+            found.map(|(one, other)| (one.min(other).to_owned(), one.max(other).to_owned())).ok_or(format!(
                 "{text:?} does not name two members, as in {}",
                 members.iter().take(2).copied().collect::<Vec<_>>().join("-")
-            ))?;
-            Ok((one.min(other).to_owned(), one.max(other).to_owned()))
+            ))
         };
         if lost.is_empty() && cuts.is_empty() && bad_disks.is_empty() {
             return Err("name a failure to simulate: --fail NODE, --cut NODE-NODE or --disk-fail NODE".into());
         }
         Ok(Self {
             lost: lost.iter().map(known).collect::<Result<_, _>>()?,
-            cuts: cuts.iter().map(pair).collect::<Result<_, String>>()?,
+            cuts: cuts.iter().map(pair).collect::<Result<_, _>>()?,
             bad_disks: bad_disks.iter().map(known).collect::<Result<_, _>>()?,
         })
     }

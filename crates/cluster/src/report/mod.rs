@@ -5,6 +5,7 @@ pub mod alert;
 pub mod forecast;
 pub mod health;
 pub mod isolation;
+pub mod json;
 pub mod overview;
 pub(crate) mod placement;
 pub(super) mod remedy;

@@ -248,7 +248,7 @@ impl PathLine {
     }
 }
 
-fn service_line(placement: &Placement) -> ServiceLine {
+pub(super) fn service_line(placement: &Placement) -> ServiceLine {
     let Placement { service, before, after, reason } = placement;
     let is_same = before == after;
     let role = |place: &Assignment| if place.nodes.is_empty() { "Stopped".to_owned() } else { place.role.to_string() };

@@ -36,7 +36,7 @@ pub fn why_as_written(
     if lines.is_empty() {
         lines.push(format!("{service}: Stopped"));
     }
-    lines.push(explanation);
+    lines.push(explanation.text());
     let remedy = parts.iter().find_map(|part| remedy((written, configuration), status, now, &plan, part));
     lines.extend(remedy.map(|command| format!("  next: {command}")));
     Some(lines.join("\n"))

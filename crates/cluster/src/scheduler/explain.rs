@@ -15,9 +15,44 @@ use crate::configuration::{LocationRule, ScoreSource};
 /// The maximum number of node and colocation lines in an explanation, to keep it readable.
 const LINES_MAX: usize = 16;
 
+/// Why a service is placed where it is.
+pub(crate) struct Explanation {
+    pub(crate) nodes: Vec<NodeExplanation>,
+    /// One indented line for each colocation.
+    pub(crate) colocations: Vec<String>,
+}
+
+/// The score of a service on one node, and its reasons.
+pub(crate) struct NodeExplanation {
+    pub(crate) name: String,
+    /// `None` if no constraint allows the service there.
+    pub(crate) score: Option<Score>,
+    pub(crate) reasons: Vec<String>,
+}
+
+impl Explanation {
+    /// The lines that `why` prints.
+    pub(crate) fn text(self) -> String {
+        let mut lines = Vec::new();
+        for NodeExplanation { name, score, reasons } in self.nodes {
+            let score = score.map_or("no constraint allows it on this node".to_owned(), describe_score);
+            let mut line = format!("  {name}: {score}");
+            if !reasons.is_empty() {
+                let _ = write!(line, ": {}", reasons.join("; "));
+            }
+            lines.push(line);
+        }
+        lines.extend(self.colocations);
+        let left = lines.len().saturating_sub(LINES_MAX);
+        lines.truncate(LINES_MAX);
+        lines.extend((left > 0).then(|| format!("  and {left} more")));
+        lines.join("\n")
+    }
+}
+
 impl Scheduler<'_> {
-    /// Explains in text where `service` is placed and why. Returns `None` if there is no such service.
-    pub(crate) fn explain_placement(mut self, service: &str) -> Option<String> {
+    /// Explains where `service` is placed and why. Returns `None` if there is no such service.
+    pub(crate) fn explain_placement(mut self, service: &str) -> Option<Explanation> {
         let part = self.find_part(service)?;
         self.replay_histories();
         self.select_fence_targets();
@@ -31,20 +66,15 @@ impl Scheduler<'_> {
         // Placing one instance bans nodes for the others, so for a clone show the scores from before placement.
         let is_cloned = self.instance(leaf).is_some();
         let scores = if is_cloned { initial_scores } else { self[leaf].scores.clone() };
-        let mut lines: Vec<String> = self.nodes().map(|node| self.explain_node(part, leaf, node, &scores)).collect();
-        lines.extend(self.explain_colocations(part));
-        let left = lines.len().saturating_sub(LINES_MAX);
-        lines.truncate(LINES_MAX);
-        lines.extend((left > 0).then(|| format!("  and {left} more")));
-        Some(lines.join("\n"))
+        let nodes = self.nodes().map(|node| self.explain_node(part, leaf, node, &scores)).collect();
+        Some(Explanation { nodes, colocations: self.explain_colocations(part) })
     }
 
-    fn explain_node(&self, part: PartIndex, leaf: PartIndex, node: NodeIndex, scores: &Scores) -> String {
+    fn explain_node(&self, part: PartIndex, leaf: PartIndex, node: NodeIndex, scores: &Scores) -> NodeExplanation {
         let (name, state) = describe_node(&self[node]);
         // The scores of a clone are from before unavailable nodes are ruled out.
         let is_excluded = !self[node].is_available() && !self[node].is_in_maintenance;
         let score = if is_excluded { Some(&Score::NEVER) } else { scores.get(&node) };
-        let score = score.map_or("no constraint allows it on this node".to_owned(), |score| describe_score(*score));
         let mut reasons = Vec::new();
         if state != "online" {
             reasons.push(format!("the node is {state}"));
@@ -84,11 +114,7 @@ impl Scheduler<'_> {
         }
         let cause = self.status.nodes.get(&name).and_then(|known| known.reasons.get(self[leaf].name()));
         reasons.extend(cause.filter(|cause| failures > Score::ZERO && !cause.is_empty()).cloned());
-        let mut line = format!("  {name}: {score}");
-        if !reasons.is_empty() {
-            let _ = write!(line, ": {}", reasons.join("; "));
-        }
-        line
+        NodeExplanation { name, score: score.copied(), reasons }
     }
 
     /// What a location rule does on a node; `None` if its condition does not hold there.

@@ -46,6 +46,14 @@ pub(crate) struct ImpliedConstraints {
     pub(crate) is_contradicted: bool,
 }
 
+impl ImpliedConstraints {
+    /// Whether these constraints refer to the cluster resource or the volume `name`.
+    pub(crate) fn concerns(&self, name: &str) -> bool {
+        let dependent = self.colocation.iter().map(|it| &it.dependent);
+        dependent.chain([&self.cause.user, &self.cause.resource, &self.provider]).any(|it| it == name)
+    }
+}
+
 fn takes_volume(agent: &str) -> bool {
     agent == OCF_EXPORT || is_mount_or_disk(agent)
 }

@@ -31,6 +31,12 @@ pub struct JoinToken {
 const PACES: [&str; 2] = ["ordinary", "tight"];
 
 impl JoinToken {
+    /// Whether the token comes from the cluster to which the member with the directory `dir` belongs.
+    #[must_use]
+    pub fn is_of_cluster(&self, dir: &std::path::Path) -> bool {
+        crate::identity::Identity::read(dir).is_ok_and(|identity| identity.cluster() == self.authority)
+    }
+
     /// Whether the cluster uses the short timeouts of `--tight`.
     #[must_use]
     pub fn is_tight(&self) -> bool {
