@@ -15,6 +15,9 @@ fn main() -> ExitCode {
     if Path::new(&program).ends_with(daemon::IN_CGROUP) {
         return daemon::run_in_cgroup(arguments);
     }
+    if program == daemon::BACKUP_WORKER {
+        return daemon::run_backup_worker(arguments);
+    }
     if program == daemon::GROW_DEVICES {
         return daemon::run_grow_devices(arguments);
     }

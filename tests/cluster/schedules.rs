@@ -193,3 +193,35 @@ fn snapshots_taken_while_the_clock_was_ahead_expire_first() {
     (0..2).for_each(|side| set_clock(lab.node(side), 0));
     wait_for_volume(&lab, "newer ones have replaced both", |volume| are_ahead(volume) == [false; 2]);
 }
+
+#[test]
+fn member_without_a_copy_forwards_verify_repair_and_backup_to_the_primary() {
+    let lab = VolumeLab::with_nodes(4);
+    lab.ok(0, "volume create data --size 2M --copies 3");
+    lab.wait_until_idle();
+    lab.fill("data", 7);
+    let primary = lab.primary("data");
+    let outsider = (0..4).find(|side| lab.status(*side, "data").is_err()).unwrap();
+    let secondary = (0..4).find(|side| ![primary, outsider].contains(side)).unwrap();
+    let disk = lab.copies("data").into_iter().find(|path| path.starts_with(lab.pool_directory(secondary))).unwrap();
+    write_at(&disk, 0, &[9; 4096]);
+    let found = lab.refused(outsider, "verify --wait data");
+    assert!(found.contains(&format!("the copy on {} is outvoted", NAMES[secondary])), "{found}");
+    assert!(lab.ok(secondary, "differences data").contains("is outvoted"));
+    assert!(lab.ok(outsider, "repair data").contains("repaired"));
+    assert!(lab.ok(secondary, "verify --wait data").contains("verify found no differences"));
+    lab.assert_copies_equal("data");
+
+    let directory = lab.scratch().join("backups");
+    let backup = format!("backup data {}", directory.display());
+    assert!(lab.refused(outsider, &backup).contains("not an existing directory"));
+    fs::create_dir(&directory).unwrap();
+    let output = lab.ok(outsider, &backup);
+    assert!(
+        output.contains(&format!("directory on {}", NAMES[primary])) && output.contains("000001: full"),
+        "{output}"
+    );
+    lab.fill("data", 8);
+    lab.wait_for_output(primary, &format!("restore --yes data {}", directory.display()), "data was restored");
+    assert_eq!(lab.size_and_fill("data").1, 7);
+}

@@ -30,7 +30,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("manager", &["model", "io", "cluster"]),
     (
         "daemon",
-        &["model", "io", "metadata", "wire", "config", "control", "replica", "engine", "cluster", "manager", "watch"],
+        &[
+            "backup", "model", "io", "metadata", "wire", "config", "control", "replica", "engine", "cluster",
+            "manager", "watch",
+        ],
     ),
     // `cli` reaches the daemon only through `control`. It uses `engine` for offline metadata, `wire` for
     // algorithm names, and `manager` for block devices and agent metadata, none of which need a daemon.

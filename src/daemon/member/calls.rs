@@ -14,7 +14,8 @@ use crate::daemon::host::member_calls::{TYPED_PREFIX, reply};
 use crate::daemon::monitoring::health;
 use crate::daemon::resources::rollout::{ActiveRollouts, PhaseRequest};
 use crate::daemon::resources::{multi_copy, nbd_ports};
-use crate::daemon::storage::{adopt, export_port, probe, users};
+use crate::daemon::storage::forward::ForwardedJobs;
+use crate::daemon::storage::{adopt, export_port, forward, probe, users};
 use crate::daemon::storage::{pools, schedules, snapshots};
 use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::consensus::MemberCall;
@@ -37,6 +38,7 @@ enum Request {
     VolumeHost(probe::Needs),
     VolumeAdopt(String),
     Rollout(PhaseRequest),
+    OnPrimary(forward::Question),
 }
 
 impl Request {
@@ -58,6 +60,7 @@ impl Request {
             probe::STATUS_TOPIC => from_str(json).map(Self::VolumeStatus),
             users::TOPIC => from_str(json).map(Self::VolumeUsers),
             probe::HOST_TOPIC => from_str(json).map(Self::VolumeHost),
+            forward::TOPIC => from_str(json).map(Self::OnPrimary),
             adopt::TOPIC => from_str(json).map(Self::VolumeAdopt),
             _ if text.starts_with(DEFINITION_REQUEST) => Ok(Self::Definition(text[DEFINITION_REQUEST.len()..].into())),
             _ if body.starts_with(nbd_ports::TABLE_REQUEST) => Ok(Self::NbdPorts),
@@ -69,21 +72,28 @@ impl Request {
 
 /// Serves the calls until the manager stops. A handler that can wait runs in its own task.
 pub(super) async fn serve(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<MemberCall>) {
-    let mut rollouts = ActiveRollouts::default();
+    let (mut rollouts, mut jobs) = (ActiveRollouts::default(), ForwardedJobs::default());
     while let Some((call, node)) = calls.recv().await.zip(node.upgrade()) {
         match Request::decode(&call.body) {
-            Some(request) => dispatch(node, request, call, &mut rollouts),
+            Some(request) => dispatch(node, request, call, &mut rollouts, &mut jobs),
             None => call.refuse(crate::daemon::host::member_calls::UNSUPPORTED),
         }
     }
 }
 
-fn dispatch(node: Arc<Node>, request: Request, call: MemberCall, rollouts: &mut ActiveRollouts) {
+fn dispatch(
+    node: Arc<Node>,
+    request: Request,
+    call: MemberCall,
+    rollouts: &mut ActiveRollouts,
+    jobs: &mut ForwardedJobs,
+) {
     use Request as R;
     match request {
         R::CatalogLevel => reply(call, Ok(CATALOG_LEVEL)),
         R::Snapshot(question) => snapshots::serve_call(Arc::clone(&node), question, call),
         R::Rollout(phase) => rollouts.serve_call(Arc::clone(&node), phase, call),
+        R::OnPrimary(question) => jobs.serve_call(Arc::clone(&node), question, call),
         R::NbdPorts => in_task(async move { nbd_ports::send_table(&node, call).await }),
         R::Definition(name) => on_thread(move || call.answer(volume_definitions::reply(&node, &name))),
         R::PoolUsage(pool) => on_thread(move || reply(call, pools::measure(&node, &pool).map_err(Into::into))),

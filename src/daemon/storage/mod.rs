@@ -2,7 +2,9 @@
 
 pub(super) mod adopt;
 pub(super) mod attachments;
+pub(super) mod backups;
 pub(super) mod export_port;
+pub(super) mod forward;
 pub(super) mod node;
 pub(super) mod operations;
 pub(super) mod pools;

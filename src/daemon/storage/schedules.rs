@@ -6,7 +6,6 @@
 mod snapshot_job;
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,6 +14,7 @@ use tokio::task::JoinSet;
 
 pub(in crate::daemon) use self::snapshot_job::yield_to_rollback;
 use super::node::Node;
+use crate::backup::Job;
 use crate::cluster::catalog::{self, CatalogError, JobKind, Schedule, ScheduleCommand, job_name};
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
@@ -23,7 +23,6 @@ use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::host::{member_calls, membership};
 use crate::daemon::resources::differences::{self, Subcommand};
-use crate::io::process::{self, Command, Exit};
 use crate::io::task::boxed;
 use crate::io::{clock, date};
 use crate::manager::Manager;
@@ -35,8 +34,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 /// The delay before a failed transaction is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The time after which a backup is killed, so that one that hangs does not block its schedule forever.
-const BACKUP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Runs a `schedule` command.
 pub(in crate::daemon) async fn perform(
@@ -175,12 +172,13 @@ async fn run_and_record(node: Weak<Node>, manager: Weak<Manager>, volume: String
     let result = match job {
         JobKind::Snapshot => {
             let start = schedule.last_start.unwrap_or_default();
-            snapshot_job::run(&node, &volume, start).await.map_err(|error| error.to_string())
+            snapshot_job::run(&node, &volume, start).await
         }
         JobKind::Backup => take_backup(&node, &volume, &schedule).await,
         JobKind::Verify => verify(&node, &volume).await,
-        _ => Err("this daemon does not know that job; upgrade it".to_owned()),
+        _ => Err(catalog::CatalogError::new("this daemon does not know that job; upgrade it").into()),
     };
+    let result = result.map_err(|error| error.to_string());
     if let Err(why) = &result {
         tracing::warn!(resource = volume, "the scheduled {} failed: {why}", job_name(job));
     }
@@ -198,38 +196,15 @@ async fn run_and_record(node: Weak<Node>, manager: Weak<Manager>, volume: String
     }
 }
 
-async fn verify(node: &Node, volume: &str) -> Result<String, String> {
+async fn verify(node: &Node, volume: &str) -> Result<String, RequestError> {
     let (request, out) = (Request::new(Verb::Verify, Some(volume)), ReplySink::discarding());
     let verified = differences::perform(node, Subcommand::VerifyAndWait, &request, &out).await;
-    verified.map(|()| String::new()).map_err(|error| error.to_string())
+    verified.map(|()| String::new())
 }
 
-/// Runs `shimai backup`, and returns its summary.
-async fn take_backup(node: &Node, volume: &str, schedule: &Schedule) -> Result<String, String> {
+/// Takes a scheduled backup, and returns its summary.
+async fn take_backup(node: &Node, volume: &str, schedule: &Schedule) -> Result<String, RequestError> {
     let directory = PathBuf::from(schedule.directory.clone().unwrap_or_default());
-    let beside_daemon = std::env::current_exe().ok().map(|daemon| daemon.with_file_name("shimai"));
-    let program = beside_daemon.filter(|program| program.is_file()).unwrap_or_else(|| "shimai".into());
-    let mut line: Vec<OsString> = vec![program.into(), "--run-dir".into(), node.run_dir().into(), "backup".into()];
-    line.extend(schedule.keep.map(|keep| OsString::from(format!("--keep={keep}"))));
-    line.extend(["--".into(), volume.into(), directory.clone().into_os_string()]);
-    // Without the locale variables, the messages are in English, as everything in the cluster log is.
-    let command = Command { clear_environment: true, ..Command::new(line, BACKUP_TIMEOUT) };
-    let (sender, finished) = tokio::sync::oneshot::channel();
-    // The runtime waits for its blocking tasks when the daemon exits, but not for a thread.
-    let thread = std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
-        // `backup` would create a missing directory, although its file system may only be unmounted.
-        let output = crate::daemon::storage::pools::check_writable(&directory)
-            .map_err(|it| it.to_string())
-            .and_then(|()| process::run(&command).map_err(|it| it.to_string()));
-        drop(sender.send(output));
-    });
-    thread.map_err(|error| format!("cannot start a thread for the backup: {error}"))?;
-    let output = finished.await.map_err(|_| RequestError::Interrupted.to_string())??;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().lines().collect::<Vec<_>>().join("; ");
-    match output.exit {
-        Exit::Code(0) => Ok(text(&output.output)),
-        Exit::Code(_) => Err(text(&output.errors)),
-        Exit::Signal(signal) => Err(format!("the backup was killed by signal {signal}")),
-        Exit::Deadline => Err("the backup did not finish within 7 days".to_owned()),
-    }
+    let job = Job { resource: volume.to_owned(), directory, is_full: false, if_preferred: false, keep: schedule.keep };
+    Ok(super::backups::take(node, &job, &ReplySink::discarding()).await?)
 }

@@ -12,6 +12,7 @@ use crate::daemon::node::Node;
 use crate::daemon::resources::differences::{self, Subcommand};
 use crate::daemon::resources::{adjust, checkpoints, generation_ids, operate, options, rollout, split_brain};
 use crate::daemon::service::{cluster, query};
+use crate::daemon::storage::forward;
 
 /// Runs a request and returns its final response.
 pub(in crate::daemon) async fn handle_request(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Response {
@@ -41,6 +42,9 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
     }
     if let (None, Some(volume)) = (&request.resource, request.volume) {
         return Err(RequestError::Unknown { message: format!("volume {volume} needs a resource name") });
+    }
+    if let Some(response) = forward::to_primary(node, request, out).await? {
+        return Ok(response);
     }
     if let Some((subcommand, _)) = subcommand {
         return differences::perform(node, subcommand, request, out).await.map(|()| Response::done());

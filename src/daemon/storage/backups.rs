@@ -1,0 +1,112 @@
+//! Takes the backups that the daemon runs itself: scheduled ones, and those that another member has forwarded.
+//!
+//! [`backup::take`] runs in a child of the daemon's own executable. A thread that hangs in the target's file system would
+//! keep the daemon from exiting or being replaced, with its disks locked. The daemon never touches the target.
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::process::{ExitCode, ExitStatus, Stdio};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
+
+use super::node::Node;
+use super::pools::check_writable;
+use crate::backup::{self, Daemon, Job, Output};
+use crate::cluster::catalog::CatalogError;
+use crate::control::Response;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::model::error_kind::ErrorKind;
+
+/// The program name under which the daemon's executable must call [`run_backup_worker`].
+pub const BACKUP_WORKER: &str = "shimai-backup";
+
+/// The time after which a backup is killed, so that one that hangs does not block its schedule forever.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The timeout of the child's requests to the daemon.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Why a backup has failed.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::daemon) enum BackupError {
+    #[error("cannot run the process for the backup: {0}")]
+    Process(#[from] io::Error),
+    #[error(transparent)]
+    Message(#[from] serde_json::Error),
+    #[error("{message}")]
+    Reported { message: String },
+    #[error("the process for the backup has ended unexpectedly: {0}")]
+    Died(ExitStatus),
+    #[error("the backup did not finish within 7 days")]
+    TimedOut,
+}
+
+impl From<BackupError> for RequestError {
+    fn from(error: BackupError) -> Self {
+        CatalogError::of(ErrorKind::Failed, error.to_string()).into()
+    }
+}
+
+/// One line of JSON from the child.
+#[derive(Serialize, Deserialize)]
+enum Line {
+    Output(Output),
+    Failed(String),
+    Done,
+}
+
+/// Takes a backup into an existing directory, and returns its summary. Dropping the future kills the backup.
+pub(in crate::daemon) async fn take(node: &Node, job: &Job, out: &ReplySink) -> Result<String, BackupError> {
+    tokio::time::timeout(BACKUP_TIMEOUT, run_child(node, job, out)).await.unwrap_or(Err(BackupError::TimedOut))
+}
+
+async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<String, BackupError> {
+    let daemon = Daemon { socket: node.run_dir().join("control.sock"), timeout: REQUEST_TIMEOUT };
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0(BACKUP_WORKER).arg(serde_json::to_string(&(daemon, job))?).env_clear();
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let (mut lines, mut summary) = (BufReader::new(child.stdout.take().expect("it is piped")).lines(), Vec::new());
+    while let Some(line) = lines.next_line().await? {
+        let response = match serde_json::from_str(&line)? {
+            Line::Output(Output::Summary(text)) => {
+                summary.push(text.clone());
+                Response::Text(text)
+            }
+            Line::Output(Output::Note(text)) => Response::Text(text),
+            Line::Output(Output::Percent(percent)) => Response::Progress {
+                sentence: "backup".into(),
+                percent: Some(percent),
+                rate_bytes_per_s: None,
+                seconds_left: None,
+            },
+            Line::Failed(message) => return Err(BackupError::Reported { message }),
+            Line::Done => return Ok(summary.join("; ")),
+        };
+        out.send(response).await;
+    }
+    Err(BackupError::Died(child.wait().await?))
+}
+
+/// Runs as the child process that takes one backup for the daemon.
+pub fn run_backup_worker(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let argument = arguments.next().unwrap_or_default();
+    let send = |line: Line| {
+        // Without the daemon, the backup's next request fails.
+        let _ = writeln!(io::stdout(), "{}", serde_json::to_string(&line).expect("a line has no maps"));
+    };
+    let work = || -> anyhow::Result<()> {
+        let (daemon, job): (Daemon, Job) = serde_json::from_slice(argument.as_encoded_bytes())?;
+        // The backup would create a missing directory, although its file system may only be unmounted.
+        check_writable(&job.directory).map_err(CatalogError::from)?;
+        backup::take(&daemon, &job, &|output| send(Line::Output(output)))
+    };
+    let (line, exit) = match work() {
+        Ok(()) => (Line::Done, ExitCode::SUCCESS),
+        Err(error) => (Line::Failed(format!("{error:#}")), ExitCode::FAILURE),
+    };
+    send(line);
+    exit
+}

@@ -1,0 +1,167 @@
+//! Runs a verify, a repair or a backup of a catalog volume on its Primary, for a member that cannot do it itself.
+//!
+//! ```text
+//!   client ──▶ member ── Start ──▶ the Primary starts a task
+//!          ◀──        ── Next ───▶ its next response, or none after a second
+//! ```
+//!
+//! Invariants: a job is forwarded at most once, and never repeated. When the calls stop, the Primary drops the job, as it
+//! does for a client of its own that disconnects.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::backups;
+use super::node::Node;
+use crate::backup;
+use crate::cluster::catalog::{self, CatalogError};
+use crate::control::{Request, Response, Verb};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::member_calls::{self, AskError, reply};
+use crate::daemon::host::membership;
+use crate::daemon::host::reply_sink::{LINES_MAX, ReplySink};
+use crate::daemon::resources::differences::{self, Subcommand};
+use crate::daemon::resources::operate;
+use crate::io::random::random_u64;
+use crate::io::task::spawn;
+use crate::manager::consensus::MemberCall;
+use crate::model::error_kind::ErrorKind;
+
+/// The topic of the member call that carries a [`Question`].
+pub(in crate::daemon) const TOPIC: &str = "on-primary";
+/// How long the Primary holds a call while the job has no output.
+const OUTPUT_WAIT: Duration = Duration::from_secs(1);
+/// How long either side waits for the other.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What the Primary is asked to do.
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::daemon) enum Job {
+    /// `verify`, `differences` or `repair`.
+    Verify(Box<Request>),
+    Backup(backup::Job),
+}
+
+/// A call about the job with a random `id`. The reply is an optional [`Response`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::daemon) enum Question {
+    Start { id: u64, job: Job },
+    Next { id: u64 },
+}
+
+/// Forwards a request that only the Primary can handle, and returns its final response. `None` if it is this node's.
+pub(in crate::daemon) async fn to_primary(
+    node: &Node,
+    request: &Request,
+    out: &ReplySink,
+) -> Result<Option<Response>, RequestError> {
+    match (request.verb, &request.resource, &request.options.words[..]) {
+        (Verb::Verify, Some(name), _) => relay(node, name, Job::Verify(Box::new(request.clone())), out).await,
+        (Verb::Cluster, _, [command, job]) if command == backup::FORWARD_COMMAND => {
+            let job: backup::Job = serde_json::from_str(job).map_err(|error| CatalogError::usage(error.to_string()))?;
+            let name = job.resource.clone();
+            Ok(Some(relay(node, &name, Job::Backup(job), out).await?.unwrap_or_else(Response::done)))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// The Primary of a catalog volume, unless this node can do the work. Either node of a pair can.
+fn other_primary(node: &Node, name: &str) -> Option<String> {
+    let state = node.try_manager()?.current_state()?;
+    let needs_primary = state.catalog().volumes.get(name)?.is_multi_copy || node.find(name).is_none();
+    catalog::holder(&state, name).filter(|primary| needs_primary && *primary != node.name()).map(str::to_owned)
+}
+
+async fn relay(node: &Node, name: &str, job: Job, out: &ReplySink) -> Result<Option<Response>, RequestError> {
+    let Some(primary) = other_primary(node, name) else { return Ok(None) };
+    let id = random_u64().map_err(|source| RequestError::System { action: "get random bytes".into(), source })?;
+    let mut question = Question::Start { id, job };
+    loop {
+        let manager = membership::manager(node).await?;
+        let next: Result<Option<Response>, _> =
+            member_calls::ask(&manager, &primary, TOPIC, &question, CALL_TIMEOUT).await;
+        drop(manager);
+        match next {
+            Ok(Some(response)) if response.ends_answer() => return Ok(Some(response)),
+            Ok(Some(response)) => out.send(response).await,
+            Ok(None) => {}
+            // This node's own refusal says where to run the command.
+            Err(AskError::Unsupported { .. }) => return Ok(None),
+            Err(why) => {
+                let message = format!(
+                    "the command was forwarded to {primary}, the Primary of {name}, and its outcome is unknown: {why}"
+                );
+                return Err(CatalogError::of(ErrorKind::OutcomeUnknown, message).next(format!("why {name}")).into());
+            }
+        }
+        question = Question::Next { id };
+    }
+}
+
+/// The jobs that this node runs for other members, by id.
+#[derive(Default)]
+pub(in crate::daemon) struct ForwardedJobs(BTreeMap<u64, mpsc::Sender<MemberCall>>);
+
+impl ForwardedJobs {
+    /// Passes a call to its job, after starting that if it is new.
+    pub(in crate::daemon) fn serve_call(&mut self, node: Arc<Node>, question: Question, call: MemberCall) {
+        self.0.retain(|_, calls| !calls.is_closed());
+        let id = match question {
+            Question::Start { id, job } => {
+                let (sender, calls) = mpsc::channel(1);
+                self.0.insert(id, sender);
+                spawn(serve(node, job, calls));
+                id
+            }
+            Question::Next { id } => id,
+        };
+        match self.0.get(&id) {
+            Some(calls) => drop(calls.try_send(call)),
+            None => call.refuse("the node has restarted, or has given up the command"),
+        }
+    }
+}
+
+async fn serve(node: Arc<Node>, job: Job, mut calls: mpsc::Receiver<MemberCall>) {
+    let (sender, mut responses) = mpsc::channel(LINES_MAX);
+    let out = Arc::new(ReplySink::new(sender, ""));
+    let work = spawn(async move {
+        let last = perform(&node, job, &out).await.map_or_else(|error| error.response(), |()| Response::done());
+        out.send(last).await;
+    });
+    while let Ok(Some(call)) = timeout(CALL_TIMEOUT, calls.recv()).await {
+        let next = timeout(OUTPUT_WAIT, responses.recv()).await.ok();
+        let next = next.map(|response| response.unwrap_or_else(|| RequestError::Interrupted.response()));
+        let is_last = next.as_ref().is_some_and(Response::ends_answer);
+        reply(call, Ok(next));
+        if is_last {
+            break;
+        }
+    }
+    work.abort();
+}
+
+async fn perform(node: &Node, job: Job, out: &Arc<ReplySink>) -> Result<(), RequestError> {
+    match job {
+        Job::Verify(mut request) => {
+            request.verb = Verb::Verify;
+            match Subcommand::of(&request) {
+                Some((subcommand, _)) => differences::perform(node, subcommand, &request, out).await,
+                None => operate::run_on_all(node, &request, out).await,
+            }
+        }
+        Job::Backup(job) => {
+            let (name, primary) = (&job.resource, node.name());
+            out.send(Response::Text(format!("{name}: the Primary takes the backup, into the directory on {primary}")))
+                .await;
+            backups::take(node, &job, out).await?;
+            Ok(())
+        }
+    }
+}
