@@ -18,10 +18,21 @@ use crate::model::copies::{CopyHost, CopySet, HOSTS_MAX};
 /// The most peers that a host of a multi-copy resource can have.
 pub(crate) const MULTI_COPY_PEERS_MAX: usize = HOSTS_MAX - 1;
 
+/// The replication rules of a resource. Code that has a variant for each matches on this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rules {
+    Pair,
+    MultiCopy,
+}
+
 impl Resource {
     /// Whether the resource follows the multi-copy rules: it has several peers, or one peer and a `quorum`.
     pub(crate) fn is_multi_copy(&self) -> bool {
         self.peers.len() > 1 || (self.peers.len() == 1 && self.options.quorum != Quorum::Off)
+    }
+
+    pub(crate) fn rules(&self) -> Rules {
+        if self.is_multi_copy() { Rules::MultiCopy } else { Rules::Pair }
     }
 
     /// Refuses the settings of this host that the multi-copy rules do not support.

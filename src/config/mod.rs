@@ -38,7 +38,7 @@ mod value;
 
 use core::net::IpAddr;
 
-pub(crate) use copies::{CopySetError, MULTI_COPY_PEERS_MAX};
+pub(crate) use copies::{CopySetError, MULTI_COPY_PEERS_MAX, Rules};
 pub use error::{ConfigError, ConfigErrorKind, Place, ResolveError};
 pub use files::{Files, MemoryFiles, Unreadable, default_file};
 pub use lint::foreign::lint_foreign;

@@ -14,7 +14,7 @@ use super::node::Node;
 use super::running::{RunningResource, volumes};
 use super::trial::TrialAdjust;
 use super::{attach, generation_ids, multi_copy, operate};
-use crate::config::{Config, Peer, Resource, Volume};
+use crate::config::{Config, Peer, Resource, Rules, Volume};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::control::status::ResourceStatus;
 use crate::control::{Request, Response};
@@ -142,8 +142,12 @@ pub(in crate::daemon) fn needs_restart(now: &Resource, wanted: &Resource) -> Opt
         let Volume { number, minor, device_name, disk, meta, .. } = volume;
         (*number, *minor, device_name.clone(), disk.clone(), meta.clone())
     };
-    let is_multi_copy = now.is_multi_copy() && wanted.is_multi_copy();
+
     let identity = |peer: &Peer| (peer.name.clone(), peer.node_id);
+    let has_other_peers = match common_rules(now, wanted) {
+        Rules::Pair => !now.peers.iter().map(identity).eq(wanted.peers.iter().map(identity)),
+        Rules::MultiCopy => false,
+    };
     let rows = [
         (now.me.node_id != wanted.me.node_id, "the node id"),
         (now.volumes.len() != wanted.volumes.len(), "the set of volumes"),
@@ -151,8 +155,8 @@ pub(in crate::daemon) fn needs_restart(now: &Resource, wanted: &Resource) -> Opt
             !now.volumes.iter().map(location).eq(wanted.volumes.iter().map(location)),
             "a volume's device, disk or metadata",
         ),
-        (!is_multi_copy && !now.peers.iter().map(identity).eq(wanted.peers.iter().map(identity)), "the set of peers"),
-        (now.is_multi_copy() != wanted.is_multi_copy(), "whether it has a quorum"),
+        (has_other_peers, "the set of peers"),
+        (now.rules() != wanted.rules(), "whether it has a quorum"),
     ];
     rows.into_iter().find(|(is_changed, _)| *is_changed).map(|(_, what)| what)
 }
@@ -160,12 +164,17 @@ pub(in crate::daemon) fn needs_restart(now: &Resource, wanted: &Resource) -> Opt
 /// Whether the addresses of a connection have changed.
 pub(in crate::daemon) fn have_addresses_changed(now: &Resource, wanted: &Resource) -> bool {
     let ends = |peer: &Peer| (peer.my_address.clone(), peer.address.clone());
-    if now.is_multi_copy() && wanted.is_multi_copy() {
+    let has_moved = |peer: &Peer| now.peers.iter().any(|old| old.name == peer.name && ends(old) != ends(peer));
+    match common_rules(now, wanted) {
+        Rules::Pair => !now.peers.iter().map(ends).eq(wanted.peers.iter().map(ends)),
         // Peers come and go without a reconnect.
-        let has_moved = |peer: &Peer| now.peers.iter().any(|old| old.name == peer.name && ends(old) != ends(peer));
-        return wanted.peers.iter().any(has_moved);
+        Rules::MultiCopy => wanted.peers.iter().any(has_moved),
     }
-    !now.peers.iter().map(ends).eq(wanted.peers.iter().map(ends))
+}
+
+/// The rules by which two definitions are compared: those of a pair, unless both have others.
+fn common_rules(now: &Resource, wanted: &Resource) -> Rules {
+    if now.rules() == wanted.rules() { now.rules() } else { Rules::Pair }
 }
 
 /// Returns the sections with changes that can be applied online. Options without effect do not count (`lint` reports
@@ -185,11 +194,17 @@ fn changed_options(now: &Resource, wanted: &Resource, attached: &[usize]) -> Vec
         before != *after
     });
     let rates = volumes().any(|(_, (before, after))| before.resync != after.resync);
+    let (quorum_action, quorum_handler) = match wanted.rules() {
+        Rules::Pair => (false, false),
+        Rules::MultiCopy => (
+            now.options.on_no_quorum != wanted.options.on_no_quorum,
+            now.handlers.get("quorum-lost") != wanted.handlers.get("quorum-lost"),
+        ),
+    };
     let options = before.suspend_without_data != after.suspend_without_data
-        || (wanted.is_multi_copy() && now.options.on_no_quorum != wanted.options.on_no_quorum)
+        || quorum_action
         || volumes().any(|(_, (before, after))| before.split_brain_undo != after.split_brain_undo);
-    let handlers = before.handlers != after.handlers
-        || (wanted.is_multi_copy() && now.handlers.get("quorum-lost") != wanted.handlers.get("quorum-lost"));
+    let handlers = before.handlers != after.handlers || quorum_handler;
     let rows = [(net, "net"), (disk, "disk"), (rates, "resync"), (options, "options"), (handlers, "handlers")];
     rows.into_iter().filter(|(is_changed, _)| *is_changed).map(|(_, what)| what).collect()
 }
@@ -426,19 +441,21 @@ pub(in crate::daemon) async fn apply_options(
     attached: &[usize],
 ) -> Result<(), RequestError> {
     let Settings { peers, volumes, handlers, suspend_without_data, .. } = target.clone();
-    if running.is_multi_copy() {
-        multi_copy::apply_peers(running, wanted).await?;
-        running
-            .adjust(Command::Adjust { peers: Vec::new(), volumes, handlers, suspend_without_data }, Vec::new())
-            .await?;
-        running.on_options_accepted(wanted.clone(), attached);
-        return Ok(());
-    }
-    running.set_peer_addresses(connections(wanted)?).await?;
-    let command = Command::Adjust { peers, volumes, handlers, suspend_without_data };
-    if let Err(error) = running.adjust(command, digests(wanted)?).await {
-        running.set_peer_addresses(connections(&running.resource())?).await?;
-        return Err(error);
+    match running.rules() {
+        Rules::Pair => {
+            running.set_peer_addresses(connections(wanted)?).await?;
+            let command = Command::Adjust { peers, volumes, handlers, suspend_without_data };
+            if let Err(error) = running.adjust(command, digests(wanted)?).await {
+                running.set_peer_addresses(connections(&running.resource())?).await?;
+                return Err(error);
+            }
+        }
+        Rules::MultiCopy => {
+            multi_copy::apply_peers(running, wanted).await?;
+            running
+                .adjust(Command::Adjust { peers: Vec::new(), volumes, handlers, suspend_without_data }, Vec::new())
+                .await?;
+        }
     }
     running.on_options_accepted(wanted.clone(), attached);
     Ok(())

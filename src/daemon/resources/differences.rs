@@ -14,6 +14,7 @@ use super::running::RunningResource;
 use crate::cluster::agent::tools::{self, AttributeScope};
 use crate::cluster::differences::{self as cluster, VerifyDifferences};
 use crate::cluster::status::Timestamp;
+use crate::config::Rules;
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::control::split_brain::size;
 use crate::control::status::ResourceStatus;
@@ -76,13 +77,13 @@ pub(in crate::daemon) async fn perform(
     for name in names {
         let work = async {
             let running = node.require(&name)?;
-            match subcommand {
-                _ if running.is_multi_copy() => {
+            match (running.rules(), subcommand) {
+                (Rules::MultiCopy, _) => {
                     super::multi_copy::run_subcommand(&running, subcommand, request, out, &mut listed).await
                 }
-                Subcommand::VerifyAndWait => verify_and_wait(&running, request, out).await,
-                Subcommand::List => list(&running, request, out, &mut listed).await,
-                Subcommand::Repair => repair(&running, request, out).await,
+                (Rules::Pair, Subcommand::VerifyAndWait) => verify_and_wait(&running, request, out).await,
+                (Rules::Pair, Subcommand::List) => list(&running, request, out, &mut listed).await,
+                (Rules::Pair, Subcommand::Repair) => repair(&running, request, out).await,
             }
         };
         match work.await {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
-use crate::config::{OptionOverride, Peer, Resource};
+use crate::config::{OptionOverride, Peer, Resource, Rules};
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::copies::CopyStatus;
 use crate::control::refusal::StateRefusal;
@@ -45,7 +45,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(in crate::daemon) struct RunningResource {
     handle: ResourceHandle,
     state_dir: Option<PathBuf>,
-    is_multi_copy: bool,
+    rules: Rules,
     configured: Mutex<Configured>,
     /// Whether a stop was requested, so that the thread's exit is expected.
     is_stopping: AtomicBool,
@@ -70,12 +70,12 @@ impl RunningResource {
         resource: Resource,
     ) -> Result<Self, RequestError> {
         let (name, state_dir) = (resource.name.clone(), spec.state_dir.clone());
-        let is_multi_copy = extensions.multi_copy.is_some();
+        let rules = if extensions.multi_copy.is_some() { Rules::MultiCopy } else { Rules::Pair };
         let spawned = spawn_blocking(move || ResourceHandle::spawn_extended(spec, extensions)).await;
         let handle = spawned.map_err(|_| EngineError::NotRunning)??;
         tracing::info!(resource = %name, "up");
         let configured = Mutex::new(Configured { sent: resource.clone(), used: resource, overrides: Vec::new() });
-        Ok(Self { handle, state_dir, is_multi_copy, configured, is_stopping: AtomicBool::new(false) })
+        Ok(Self { handle, state_dir, rules, configured, is_stopping: AtomicBool::new(false) })
     }
 
     /// Records that the replica has accepted new options. Volumes in `attached` keep their attach-time options until
@@ -474,7 +474,12 @@ impl RunningResource {
 impl RunningResource {
     /// Whether the resource was started under the multi-copy rules.
     pub(in crate::daemon) fn is_multi_copy(&self) -> bool {
-        self.is_multi_copy
+        self.rules == Rules::MultiCopy
+    }
+
+    /// The rules with which the resource was started.
+    pub(in crate::daemon) fn rules(&self) -> Rules {
+        self.rules
     }
 
     /// Queues a request. If the thread exits first, the request's callback is dropped.
@@ -484,7 +489,7 @@ impl RunningResource {
 
     /// Returns the state of the copies, or `None` for a two-copy resource.
     pub(in crate::daemon) async fn copy_status(&self) -> Result<Option<CopyStatus>, RequestError> {
-        if !self.is_multi_copy {
+        if self.rules == Rules::Pair {
             return Ok(None);
         }
         let (sender, receiver) = oneshot::channel();

@@ -42,11 +42,6 @@ impl ManagerSlot {
     }
 }
 
-/// Whether a resource follows the multi-copy rules.
-pub(in crate::daemon) fn is_multi_copy(resource: &Resource) -> bool {
-    resource.is_multi_copy()
-}
-
 /// Returns the copy set that a configuration describes, or the reason why it cannot run.
 pub(in crate::daemon) fn copy_set(config: &Config, name: &str) -> Result<CopySet, RequestError> {
     config.copy_set(name).map_err(RequestError::from)
@@ -58,7 +53,7 @@ pub(in crate::daemon) fn check_configuration(
     config: &Config,
     resource: &Resource,
 ) -> Result<(), RequestError> {
-    if is_multi_copy(resource) && volume_files::definition_path(node, &resource.name).is_none() {
+    if resource.is_multi_copy() && volume_files::definition_path(node, &resource.name).is_none() {
         copy_set(config, &resource.name)?;
     }
     Ok(())
@@ -99,7 +94,7 @@ pub(in crate::daemon) fn prepare_start(
     config: &Config,
     resource: &Resource,
 ) -> Result<Option<MultiCopySpec>, RequestError> {
-    if !is_multi_copy(resource) {
+    if !resource.is_multi_copy() {
         return Ok(None);
     }
     check_configuration(node, config, resource)?;
