@@ -30,11 +30,45 @@ pub(crate) const ALL_NAMES: [&str; 5] = ["alpha", "bravo", "charlie", "delta", "
 /// The number of bytes that `fill` writes.
 const FILL_BYTES: u32 = 1 << 20;
 
+/// The rules that a lab's volumes with two copies follow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rules {
+    Pair,
+    MultiCopy,
+}
+
+impl Rules {
+    /// Splits a command line into arguments, and makes a `volume create` or `volume clone` choose these rules.
+    pub(crate) fn arguments(self, line: &str) -> Vec<&str> {
+        let creates = line.starts_with("volume create ") || line.starts_with("volume clone ");
+        line.split(' ').chain((creates && self == Self::MultiCopy).then_some("--multi-copy")).collect()
+    }
+}
+
+/// Makes the tests `BODY::pair` and `BODY::multi_copy` from each `fn BODY(rules: Rules)`.
+macro_rules! under_both_rules {
+    ($($body:ident),+ $(,)?) => {$(
+        mod $body {
+            #[test]
+            fn pair() {
+                super::$body($crate::volume_lab::Rules::Pair);
+            }
+
+            #[test]
+            fn multi_copy() {
+                super::$body($crate::volume_lab::Rules::MultiCopy);
+            }
+        }
+    )+};
+}
+pub(crate) use under_both_rules;
+
 /// Real daemons that form a cluster without any resource.
 pub(crate) struct VolumeLab {
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
     is_running: Vec<bool>,
+    rules: Rules,
     /// Declared last, so that the files are removed after the daemons have stopped.
     dir: TempDir,
 }
@@ -55,6 +89,17 @@ impl VolumeLab {
         Self::build(count, None)
     }
 
+    /// Like `new`, for volumes that follow `rules`.
+    pub(crate) fn under(rules: Rules) -> Self {
+        Self::new().with_rules(rules)
+    }
+
+    /// Makes the volumes that `ok`, `refused` and `wait_for_output` create follow `rules`.
+    pub(crate) fn with_rules(mut self, rules: Rules) -> Self {
+        self.rules = rules;
+        self
+    }
+
     fn build(count: usize, crash_point: Option<&str>) -> Self {
         assert_root();
         let network = Network::new(count);
@@ -65,7 +110,7 @@ impl VolumeLab {
             fs::write(node.config(), "").expect("the directory is writable");
             node
         });
-        let mut lab = Self { nodes: nodes.collect(), network, is_running: vec![false; count], dir };
+        let mut lab = Self { nodes: nodes.collect(), network, is_running: vec![false; count], rules: Rules::Pair, dir };
         (0..count).for_each(|side| lab.start(side, crash_point));
         lab.ok(0, &format!("cluster init lab --address {}", address(0)));
         (1..count).for_each(|side| lab.join(side, &lab.ok(0, "cluster token")));
@@ -99,12 +144,12 @@ impl VolumeLab {
 
     /// Runs `shimai` with the arguments in `line`, asserts success, and returns the output.
     pub(crate) fn ok(&self, side: usize, line: &str) -> String {
-        self.nodes[side].ok(&line.split(' ').collect::<Vec<_>>())
+        self.nodes[side].ok(&self.rules.arguments(line))
     }
 
     /// Runs `shimai`, asserts that it fails, and returns its standard error.
     pub(crate) fn refused(&self, side: usize, line: &str) -> String {
-        let result = self.nodes[side].shimai(&line.split(' ').collect::<Vec<_>>());
+        let result = self.nodes[side].shimai(&self.rules.arguments(line));
         assert!(result.exit.is_some_and(|exit| exit != 0), "{}: shimai {line}: {result:?}", ALL_NAMES[side]);
         result.err
     }
@@ -112,7 +157,7 @@ impl VolumeLab {
     /// Repeats a `shimai` command until its output or error message contains `expected`.
     pub(crate) fn wait_for_output(&self, side: usize, line: &str, expected: &str) {
         until(&format!("`{line}` on {} prints {expected:?}", ALL_NAMES[side]), WAIT_TIMEOUT, || {
-            let result = self.nodes[side].shimai(&line.split(' ').collect::<Vec<_>>());
+            let result = self.nodes[side].shimai(&self.rules.arguments(line));
             let text = result.out + &result.err;
             if text.contains(expected) { Ok(()) } else { Err(text) }
         });
