@@ -5,8 +5,8 @@ use thiserror::Error;
 
 use shimai_model::error_kind::ErrorKind;
 
-/// The longest name. With a disk id it must fit into the name of a logical volume.
-const NAME_BYTES_MAX: usize = 32;
+/// The longest name, as of a DNS label. The name of a file or logical volume has only its beginning, and a disk id.
+const NAME_BYTES_MAX: usize = 63;
 
 /// The reason why a command on pools, volumes, snapshots or schedules failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Error, Serialize, Deserialize)]
@@ -111,11 +111,11 @@ mod tests {
 
     #[test]
     fn name_must_be_safe_in_paths_exports_and_commands() {
-        for name in ["a", "Data_1-b", &"x".repeat(32)] {
+        for name in ["a", "Data_1-b", &"x".repeat(63)] {
             assert_eq!(check_name("volume", name), Ok(()));
         }
         for name in
-            ["", "all", "1a", "-a", "_a", "a/b", "../a", "a.b", "a@b", "a b", "a\n", "a\"", "é", &"x".repeat(33)]
+            ["", "all", "1a", "-a", "_a", "a/b", "../a", "a.b", "a@b", "a b", "a\n", "a\"", "é", &"x".repeat(64)]
         {
             assert!(check_name("volume", name).is_err_and(|error| error.is_usage), "{name:?}");
         }
