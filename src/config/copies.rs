@@ -26,9 +26,20 @@ pub(crate) enum Rules {
 }
 
 impl Resource {
-    /// Whether the resource follows the multi-copy rules: it has several peers, or one peer and a `quorum`.
+    /// Whether the resource follows the multi-copy rules: it has several peers, one peer and a `quorum`, or a single copy.
     pub(crate) fn is_multi_copy(&self) -> bool {
-        self.peers.len() > 1 || (self.peers.len() == 1 && self.options.quorum != Quorum::Off)
+        match self.peers.len() {
+            0 => self.allows_single_copy(),
+            1 => self.options.quorum != Quorum::Off,
+            _ => true,
+        }
+    }
+
+    /// Whether the options ask for exactly one copy. A `quorum` alone does not, because a resource with one host may
+    /// inherit that from `common`.
+    fn allows_single_copy(&self) -> bool {
+        matches!(self.options.quorum, Quorum::Count(count) if usize::from(count) == self.peers.len() + 1)
+            && self.options.quorum_minimum_redundancy == Quorum::Count(1)
     }
 
     pub(crate) fn rules(&self) -> Rules {
@@ -108,6 +119,9 @@ pub(super) fn copy_set(document: &Document, name: &str) -> Result<CopySet, CopyS
     }
     if let Some(wanted) = shortfalls.into_iter().min().flatten() {
         return Err(CopySetError::TooFewCopies { name: name.into(), wanted });
+    }
+    if set.copies().count() < 2 && !hosts.iter().any(Resource::allows_single_copy) {
+        return Err(CopySetError::TooFewDisks { name: name.into() });
     }
     set.check().map_err(|why| CopySetError::Invalid { name: name.to_owned(), why })?;
     Ok(set)

@@ -57,7 +57,7 @@ fn three_copies_stay_redundant_after_a_failover_and_refuse_bad_changes() {
     assert_eq!(lab.wait_for_copies("alpha bravo charlie")["minimum"], 2);
     for (line, expected) in [
         ("volume create new --size 4M --copies 4", "4 copies need 4 nodes"),
-        ("volume create new --size 4M --copies 6", "2 to 5 copies"),
+        ("volume create new --size 4M --copies 6", "1 to 5 copies"),
         ("volume create new --size 4M --copies 3 protocol=A", "needs protocol C"),
         ("volume create new --size 4M quorum=majority", "a two-copy volume cannot"),
         ("volume set data protocol=B", "needs protocol C"),

@@ -47,8 +47,8 @@ fn bad_input_is_refused_with_the_cause_and_leaves_nothing() {
 
     lab.kill(1);
     lab.wait_for_members();
-    refused(&lab, "volume create new --size 8M --nodes alpha,bravo", "bravo is offline");
-    refused(&lab, "volume grow data --size 9M", "is offline");
+    refused(&lab, "volume create new --size 8M --copies 3 quorum=all", "bravo is offline");
+    refused(&lab, "volume create new --size 8M --copies 1 --nodes bravo", "must be online");
     lab.wait_for_output(0, "status", "up to date on [ alpha ]");
     refused(&lab, "cluster leave alpha", "the only copy of data");
     lab.kill(2);

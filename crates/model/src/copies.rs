@@ -82,7 +82,7 @@ impl CopySet {
     /// Checks that a resource can run on this set.
     ///
     /// # Errors
-    /// If it has too many hosts or copies, fewer than two copies, a node id that is above 31 or used twice, a site
+    /// If it has too many hosts or copies, no copy, a node id that is above 31 or used twice, a site
     /// without a copy, or a minimum above the copies of its site.
     pub fn check(&self) -> Result<(), String> {
         self.check_size()?;
@@ -98,9 +98,6 @@ impl CopySet {
         }
         if copies > COPIES_MAX + usize::from(is_replacing) {
             return Err(format!("the volume would have {copies} copies, and the limit is {COPIES_MAX}"));
-        }
-        if copies < 2 {
-            return Err("a replicated volume needs at least two hosts with a disk".to_owned());
         }
         Ok(())
     }

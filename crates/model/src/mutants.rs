@@ -246,6 +246,16 @@ pub enum Mutant {
     CopyMessageInPair = 228,
     /// A copy that grows to the size of a forced disk does not mark the added space.
     RegainedSpaceNotMarked = 229,
+    /// Added space is not marked for an absent copy that has missed a forced grant.
+    AddedSpaceNotMarkedForAbsentCopy = 265,
+    /// A copy that has missed a rollback keeps its disk.
+    AbsentCopyKeepsOldData = 266,
+    /// A copy joins the in-sync set before its node has prepared the disk.
+    CountUnpreparedCopy = 267,
+    /// The grant record starts again although an absent node holds the grant.
+    IgnoreAbsentHolder = 268,
+    /// A grow is committed while an absent copy is in the in-sync set.
+    GrowWithAbsentCopyInSync = 269,
     /// The digest of a resync range covers only its first sector.
     DigestOfFirstSector = 251,
     /// A resync source looks for a hole without locking the range against writes.

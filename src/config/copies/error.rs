@@ -10,6 +10,8 @@ pub(crate) enum CopySetError {
     TooManyHosts { name: String, count: usize },
     #[error("resource {name}: {host} has a disk for only some volumes; give it a disk for all of them, or for none")]
     PartlyDiskless { name: String, host: String },
+    #[error("resource {name}: a replicated volume needs at least two hosts with a disk")]
+    TooFewDisks { name: String },
     #[error(
         "resource {name}: protocol B between {host} and {other} needs two hosts and no quorum; use protocol C, or A for an asynchronous copy"
     )]

@@ -9,17 +9,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::absent_hosts::{check_enough_take_part, check_record_can_restart, defer_growth, defer_restart};
 use super::advance_copies::{advance_add, advance_remove, commit_convert};
 use super::copy_health::{can_spare, has_other_good_copy, is_checked};
 use super::copy_set::{last_forced_epoch, seed, single_site};
 use super::users::{objection, replace_contents};
 use super::{
-    Edit, Failure, GrantChange, MountState, Operation, OperationKind, Progress, Snapshot, SnapshotPart, SnapshotState,
-    Source, Stage, Volume, VolumeCopy, copy_set, format_size, holder, is_in_sync, is_online, resources,
+    Backlog, Edit, Failure, GrantChange, MountState, OldData, Operation, OperationKind, Progress, Snapshot,
+    SnapshotPart, SnapshotState, Source, Stage, Volume, VolumeCopy, copy_set, format_size, holder, is_in_sync,
+    is_online, resources,
 };
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
 use shimai_model::copies::CopySet;
+use shimai_model::mutants::Mutant;
 
 /// Commits or undoes every operation that is due, and drops the tombstones of nodes that have left the cluster.
 pub fn advance(edit: &mut Edit<'_>) {
@@ -50,10 +53,14 @@ fn advance_operation(edit: &mut Edit<'_>, name: &str, volume: Volume, operation:
     if let Some(node) = operation.nodes.keys().find(|node| !is_online(state, node)) {
         return undo(edit, name, node, &format!("{node} went offline"));
     }
+    let changes_rules = operation.kind == OperationKind::Convert || operation.kind.adds_host() && !volume.is_multi_copy;
+    if (changes_rules || matches!(operation.kind, OperationKind::Rollback { .. }))
+        && let Err(error) = check_record_can_restart(state, name, &volume, &operation)
+    {
+        return undo(edit, name, &node_list(&volume), &error.message);
+    }
     match operation.kind.clone() {
-        OperationKind::Grow if operation.has_reached(Stage::Prepared) => {
-            commit_grow(edit, name, volume, operation.size)
-        }
+        OperationKind::Grow if operation.has_reached(Stage::Prepared) => advance_grow(edit, name, volume, operation),
         OperationKind::Replace => advance_replace(edit, name, volume, &operation),
         OperationKind::AddCopy | OperationKind::ReplaceCopy => advance_add(edit, name, volume, &operation),
         _ if !operation.has_reached(Stage::Stopped) => {}
@@ -109,6 +116,10 @@ pub(super) fn new_copy(
         member: state.members.get(node).map_or(0, |member| member.number),
         address: progress.address.or_else(|| volume.copies.get(node)?.address),
         forced_epoch: if volume.is_multi_copy { last_forced_epoch(state, name) } else { 0 },
+        backlog: Backlog {
+            is_late: volume.copies.get(node).is_some_and(|old| old.backlog.is_late),
+            ..Backlog::default()
+        },
     }
 }
 
@@ -124,6 +135,11 @@ pub(super) fn node_list(volume: &Volume) -> String {
 
 fn commit_create(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation) {
     volume.copies = new_copies(edit.state, name, &volume, operation);
+    for (node, progress) in &operation.late_nodes {
+        let (copy, disk) = (new_copy(edit.state, name, &volume, node, progress), edit.new_disk(name, &volume.pool));
+        let backlog = Backlog { needs_preparation: true, old_data: None, is_late: true };
+        volume.copies.insert(node.clone(), VolumeCopy { disk, backlog, ..copy });
+    }
     let mut commands = vec![resources::create_commands(name, &volume, volume.copies.len())];
     let formatted = volume.mount.as_ref().filter(|mount| mount.state != MountState::Unformatted);
     commands.extend(formatted.map(|mount| resources::mount_command(name, mount)));
@@ -135,8 +151,25 @@ fn commit_create(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation:
     edit.catalog.volumes.insert(name.into(), volume);
 }
 
-fn commit_grow(edit: &mut Edit<'_>, name: &str, mut volume: Volume, size: u64) {
-    (volume.size, volume.needs_resize) = (size, true);
+/// Commits a grow whose disks are extended, once no absent copy is in the in-sync set.
+fn advance_grow(edit: &mut Edit<'_>, name: &str, mut volume: Volume, mut operation: Operation) {
+    let state = edit.state;
+    if let Err(error) = check_enough_take_part(state, name, &volume, &operation) {
+        return undo(edit, name, &node_list(&volume), &error.message);
+    }
+    let is_awaited = |node: &&String| !operation.nodes.contains_key(*node) && is_in_sync(state, name, node);
+    if let Some(node) = volume.copies.keys().find(is_awaited).filter(|_| !Mutant::GrowWithAbsentCopyInSync.active()) {
+        // The copy has returned and takes part, or else the Primary is about to drop it.
+        if is_online(state, node) {
+            operation.nodes.insert(node.clone(), Progress::default());
+            edit.catalog.volumes.insert(name.into(), Volume { operation: Some(operation), ..volume });
+        } else if holder(state, name).is_none() {
+            undo(edit, name, node, &format!("{name} has no Primary, and a volume grows only while it is served"));
+        }
+        return;
+    }
+    defer_growth(edit, name, &mut volume, &operation);
+    (volume.size, volume.needs_resize) = (operation.size, true);
     if let Some(mount) = &mut volume.mount {
         mount.state = MountState::NeedsGrow;
     }
@@ -160,7 +193,9 @@ fn commit_rollback(
         state: SnapshotState::Taken,
         ..Snapshot::default()
     };
-    for (node, copy) in std::mem::replace(&mut volume.copies, copies) {
+    defer_restart(edit, name, &mut volume, operation, OldData::BeforeRollback);
+    for (node, new) in copies {
+        let Some(copy) = volume.copies.insert(node.clone(), new) else { continue };
         match worth_saving.contains(&node) {
             true => _ = saved.parts.insert(node, SnapshotPart { disk: copy.disk, incarnation: None, is_ready: true }),
             false => edit.discard(&node, copy.disk),
@@ -181,10 +216,12 @@ fn commit_rollback(
 /// writes that were in flight, so only the best one counts.
 fn nodes_to_save(state: &ClusterState, name: &str, operation: &Operation) -> BTreeSet<String> {
     let Some(record) = state.grants.record(name) else { return BTreeSet::new() };
+    let takes_part = |node: &&str| operation.nodes.contains_key(*node);
     let mut nodes = record.candidates(|node| state.start_of(node));
+    nodes.retain(takes_part);
     if nodes.is_empty() {
         // A disk that could not be attached may still have the only current data.
-        nodes.extend(record.counted.keys().map(String::as_str).take(1));
+        nodes.extend(record.counted.keys().map(String::as_str).find(takes_part));
     }
     let is_complete = |node: &&str| operation.nodes.get(*node).is_some_and(|progress| !progress.was_resync_target);
     if nodes.iter().any(is_complete) {

@@ -7,10 +7,11 @@
 //! ```
 //!
 //! The rules of a resource are fixed while it runs. So a change between the two-copy and the multi-copy rules stops
-//! the volume, and starts its grant record again from the generation that both disks then have.
+//! the volume, and starts its grant record again from the generation that the stopped disks then have.
 
 use std::collections::BTreeSet;
 
+use super::absent_hosts::defer_restart;
 use super::advance::{new_copy, node_list, undo};
 use super::attachments::unused_host;
 use super::change::prepared;
@@ -20,8 +21,8 @@ use super::copy_set::{is_multi_copy_option, last_forced_epoch, seed, single_site
 use super::create::{is_finished, new_operation};
 use super::resync_snapshots::RESYNC_PREFIX;
 use super::{
-    Edit, GrantChange, Operation, OperationKind, Stage, Volume, copy_set, delete_snapshot, is_in_sync, is_leaving,
-    is_online, resources,
+    Edit, GrantChange, OldData, Operation, OperationKind, Stage, Volume, copy_set, delete_snapshot, is_in_sync,
+    is_leaving, is_online, resources,
 };
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
@@ -107,8 +108,7 @@ pub(super) fn advance_add(edit: &mut Edit<'_>, name: &str, mut volume: Volume, o
         return undo(edit, name, node, &reason);
     }
     if !volume.is_multi_copy {
-        volume.is_multi_copy = true;
-        volume.copies.values_mut().for_each(|copy| copy.forced_epoch = last_forced_epoch(state, name));
+        leave_pair_rules(edit, name, &mut volume, operation);
     }
     let copy = new_copy(state, name, &volume, node, progress);
     let hosts = if progress.new_disk.is_some() { &mut volume.copies } else { &mut volume.diskless_hosts };
@@ -119,6 +119,12 @@ pub(super) fn advance_add(edit: &mut Edit<'_>, name: &str, mut volume: Volume, o
     }
     edit.event(StorageKind::HostAdded, name, node, "");
     edit.catalog.volumes.insert(name.into(), volume);
+}
+
+fn leave_pair_rules(edit: &mut Edit<'_>, name: &str, volume: &mut Volume, operation: &Operation) {
+    volume.is_multi_copy = true;
+    volume.copies.values_mut().for_each(|copy| copy.forced_epoch = last_forced_epoch(edit.state, name));
+    defer_restart(edit, name, volume, operation, OldData::OfPair);
 }
 
 /// Commits a `RemoveCopy` when the volume has stopped on its node, or the node is offline.
@@ -154,6 +160,12 @@ pub(super) fn commit_convert(edit: &mut Edit<'_>, name: &str, mut volume: Volume
         Ok(equal_disks) => equal_disks,
         Err(reason) => return undo(edit, name, &node_list(&volume), &reason),
     };
+    if !volume.is_multi_copy {
+        leave_pair_rules(edit, name, &mut volume, operation);
+        seed(edit, name, &volume, equal_disks, Some(single_site(&volume.copies)));
+        edit.catalog.volumes.insert(name.into(), volume);
+        return;
+    }
     // A disk frees the bitmap slot of a removed copy before it stores the generation of that removal. A pair's disk
     // without a slot for its peer cannot be attached.
     if current_generation(edit.state, name) != Some(equal_disks.1) {
@@ -161,6 +173,7 @@ pub(super) fn commit_convert(edit: &mut Edit<'_>, name: &str, mut volume: Volume
         return undo(edit, name, &node_list(&volume), reason);
     }
     volume.is_multi_copy = false;
+    volume.copies.values_mut().for_each(|copy| copy.backlog.old_data = None);
     volume.options.retain(|key, _| !is_multi_copy_option(key));
     seed(edit, name, &volume, equal_disks, None);
     edit.catalog.volumes.insert(name.into(), volume);
@@ -171,13 +184,21 @@ pub(super) fn current_generation(state: &ClusterState, name: &str) -> Option<u64
     Some(state.grants.copies(name)?.generations(state.grants.record(name)?).current(0).masked())
 }
 
-/// The nodes of a stopped volume's copies and their common generation, if the disks are known to be equal.
+/// The nodes of a stopped volume's copies that take part, and their common generation, if the disks are known to be equal.
 fn equal_disks(
     state: &ClusterState,
     name: &str,
     volume: &Volume,
     operation: &Operation,
 ) -> Result<(BTreeSet<String>, u64), String> {
+    let stopped = |node: &String| Some((node.clone(), operation.nodes.get(node)?.stopped_disk?.generation));
+    // The only copy that takes part has marks for the absent one, so only its generation can be checked.
+    if let [(node, generation)] = &volume.copies.keys().filter_map(stopped).collect::<Vec<_>>()[..]
+        && is_in_sync(state, name, node)
+        && state.grants.record(name).is_some_and(|record| record.fits(&[(0, *generation)].into()))
+    {
+        return Ok(([node.clone()].into(), *generation));
+    }
     let generation = |node: &String| {
         let disk = operation.nodes.get(node)?.stopped_disk?;
         (disk.is_clean && is_in_sync(state, name, node)).then_some(disk.generation)

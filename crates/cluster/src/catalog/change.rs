@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use super::absent_hosts::{check_enough_take_part, check_record_can_restart, is_left_out, lost_primary};
 use super::advance::{advance, replaced_copy, undo};
 use super::attachments::check_not_attached;
 use super::change_copies::will_leave;
@@ -18,8 +19,8 @@ use super::size::checked_size;
 use super::users::check_no_failed_stop;
 use super::{
     Catalog, CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress,
-    SNAPSHOTS_MAX, Source, Stage, Volume, VolumeCopy, format_size, holder, is_asynchronous, is_filled, is_in_sync,
-    is_online, resources,
+    SNAPSHOTS_MAX, Source, Stage, Volume, VolumeCopy, format_size, has_lost_disk, holder, is_asynchronous, is_filled,
+    is_in_sync, is_online, resources,
 };
 use crate::state::timeline::StorageKind;
 use shimai_model::error_kind::ErrorKind;
@@ -30,7 +31,7 @@ const SPARE_MINOR_BASE: u32 = 11_000;
 /// Plans `volume grow`, and returns the id of the operation. Without a change of size there is none, and only the file system grows.
 ///
 /// # Errors
-/// The size is smaller, the volume is busy or degraded, or a pool has no room.
+/// The size is smaller, the volume is busy, resyncing or below its minimum, or a pool has no room.
 pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers) -> Result<Option<u64>, CatalogError> {
     let (size, volume) = (checked_size(size)?, idle_volume(edit, name)?);
     if size < volume.size {
@@ -46,6 +47,10 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
     }
     let mut operation = new_operation(edit, OperationKind::Grow, size);
     for (node, copy) in &volume.copies {
+        // Only the operator can extend an adopted disk.
+        if edit.has_safety_level() && copy.disk.pool.is_some() && is_unavailable(edit, name, &volume, node) {
+            continue;
+        }
         check_copy_is_online(edit, name, node)?;
         let is_current = if is_asynchronous(edit.state, name, node) { is_filled } else { is_in_sync };
         if !is_current(edit.state, name, node) {
@@ -58,6 +63,10 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
         }
         operation.nodes.insert(node.clone(), Progress::default());
     }
+    check_enough_take_part(edit.state, name, &volume, &operation)?;
+    if holder(edit.state, name).is_some_and(|node| !is_online(edit.state, node)) {
+        return Err(lost_primary(name));
+    }
     if holder(edit.state, name).is_none() {
         let message = format!("{name} has no Primary, and a volume grows only while it is served");
         return Err(CatalogError::new(message).next(format!("why {name}")));
@@ -65,10 +74,18 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
     begin(edit, name, operation).map(Some)
 }
 
+/// Whether a copy gets no writes, and no resync either.
+fn is_unavailable(edit: &Edit<'_>, name: &str, volume: &Volume, node: &str) -> bool {
+    !is_online(edit.state, node)
+        || volume.is_unprepared(node)
+        || has_lost_disk(edit.state, name, node)
+        || resources::has_flag(&edit.configuration(), node, "standby")
+}
+
 /// Plans `snapshot rollback`, and returns the id of the operation and the name of the snapshot that will hold the replaced data.
 ///
 /// # Errors
-/// There is no such snapshot, the volume is busy or cannot be stopped, a node is offline, or a pool has no room.
+/// There is no such snapshot, the volume is busy or cannot be stopped, too few copies are online, or a pool has no room.
 pub fn plan_rollback(
     edit: &mut Edit<'_>,
     name: &str,
@@ -97,7 +114,9 @@ pub fn plan_rollback(
     let kind = OperationKind::Rollback { snapshot: snapshot.into(), saved_as: saved_as.clone() };
     let mut operation = new_operation(edit, kind, source.size);
     for (node, copy) in &volume.copies {
-        check_copy_is_online(edit, name, node)?;
+        if is_left_out(edit, name, node)? {
+            continue;
+        }
         let pool = copy.disk.pool.as_ref().unwrap_or(&volume.pool);
         check_room(&edit.catalog, offers, (pool, node), source.size)?;
         let was_resync_target = has_disk_problem(edit.state, name, &volume, node)
@@ -105,11 +124,12 @@ pub fn plan_rollback(
         let progress = Progress { was_resync_target, ..successor(edit, name, pool, copy, source_on(&source, node)) };
         operation.nodes.insert(node.clone(), progress);
     }
-    check_has_source(&operation, &source)?;
-    for node in volume.diskless_hosts.keys() {
+    for node in volume.diskless_hosts.keys().filter(|node| is_online(edit.state, node) || !edit.has_safety_level()) {
         check_node(edit.state, node)?;
+        operation.nodes.extend(prepared([node]));
     }
-    operation.nodes.extend(prepared(volume.diskless_hosts.keys()));
+    check_record_can_restart(edit.state, name, &volume, &operation)?;
+    check_has_source(&operation, &source)?;
     Ok((begin(edit, name, operation)?, saved_as))
 }
 

@@ -2,16 +2,18 @@
 //!
 //! A function that returns an error may have changed the edit, which the caller then drops.
 
+use super::absent_hosts::{check_record_can_restart, is_left_out};
 use super::advance::advance;
 use super::attachments::check_not_attached;
 use super::change::{begin, check_copy_is_online, check_managed, free_minor, idle_volume, plan_pair_move, prepared};
 use super::copy_health::{good_copies, has_other_good_copy};
 use super::copy_set::{configured_minimum, new_host, single_site, with_current_minimums};
-use super::create::{candidates, check_node, check_pool, check_pool_on, check_room, check_schedulable, new_operation};
+use super::create::{check_node, check_pool, check_pool_on, check_room, check_schedulable, new_operation};
+use super::node_choice::best_replacement;
 use super::resync_snapshots::RESYNC_PREFIX;
 use super::{
-    CatalogError, Edit, GrantChange, NewCopy, NodeOffers, OperationKind, Progress, Source, Stage, Volume,
-    check_site_is_allowed, copy_set, is_filled, is_in_sync, is_leaving, is_online,
+    CatalogError, Edit, GrantChange, NewCopy, NodeOffers, Operation, OperationKind, Progress, SAFETY_LEVEL, Source,
+    Stage, Volume, check_site_is_allowed, copy_set, is_filled, is_in_sync, is_leaving, is_online,
 };
 use crate::state::ClusterState;
 use shimai_model::copies::CopySet;
@@ -26,7 +28,7 @@ pub fn copy_pool<'a>(volume: &'a Volume, replaces: Option<&str>) -> &'a str {
 /// Plans `volume add-copy` or `volume replace-copy`, and returns the id of the operation.
 ///
 /// # Errors
-/// The node cannot take the copy, a limit would be exceeded, the volume is busy, or a two-copy volume is degraded.
+/// The node cannot take the copy, a limit would be exceeded, the volume is busy, or a two-copy volume is resyncing.
 pub fn plan_add_copy(
     edit: &mut Edit<'_>,
     name: &str,
@@ -78,8 +80,9 @@ pub fn plan_add_copy(
     let mut operation = new_operation(edit, kind, volume.size);
     if !volume.is_multi_copy {
         check_pair_protocol(name, &volume)?;
-        check_rules_can_change(edit, name, &volume)?;
-        operation.nodes = prepared(volume.copies.keys());
+        // Such a copy moves without a change of the rules, once it has left the in-sync set.
+        request.replaces.iter().try_for_each(|old| check_copy_is_online(edit, name, old))?;
+        plan_change_of_rules(edit, name, &volume, &mut operation)?;
     }
     operation.nodes.insert(node.into(), progress);
     let id = begin(edit, name, operation)?;
@@ -188,18 +191,27 @@ fn check_pair_protocol(name: &str, volume: &Volume) -> Result<(), CatalogError> 
     }
 }
 
-/// Checks that the two copies of a volume will be equal when it has stopped.
-fn check_rules_can_change(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+/// Adds the copies that stop for a change of the rules, and checks that they will be equal then. A pair may lack one.
+fn plan_change_of_rules(
+    edit: &Edit<'_>,
+    name: &str,
+    volume: &Volume,
+    operation: &mut Operation,
+) -> Result<(), CatalogError> {
     let good = good_copies(edit.state, name, volume);
     for node in volume.copies.keys() {
+        if !volume.is_multi_copy && (is_left_out(edit, name, node)? || volume.is_unprepared(node)) {
+            continue;
+        }
         check_copy_is_online(edit, name, node)?;
         if !good.contains(&node.as_str()) || volume.needs_resize {
             let message =
                 format!("the copy of {name} on {node} is not in sync; try again when its resync has finished");
             return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("why {name}")));
         }
+        operation.nodes.extend(prepared([node]));
     }
-    Ok(())
+    check_record_can_restart(edit.state, name, volume, operation)
 }
 
 /// Refuses to choose a node for a copy of a volume with several sites, because the cluster does not know where a node is.
@@ -226,8 +238,8 @@ pub fn choose_replacement(
 ) -> Result<NewCopy, CatalogError> {
     check_site_is_known(edit.state, name, old)?;
     let volume = edit.catalog.volume(name)?;
-    let (nodes, objections) = candidates(edit, volume, copy_pool(volume, Some(old)), None, offers);
-    let Some(node) = nodes.into_iter().next() else {
+    let (node, objections) = best_replacement(edit, name, volume, old, offers);
+    let Some(node) = node else {
         let reasons: String = objections.iter().flat_map(|it| ["\n", it.message.as_str()]).collect();
         let message = format!("no other node can take the copy of {name} on {old}");
         let next = objections.first().and_then(|first| first.next.clone());
@@ -277,7 +289,9 @@ fn check_enough_remain(
     let refuse = |message: String, next: String| Err(CatalogError::new(message).next(next));
     // A blank copy cannot stand in for one that has the data.
     let has_data = |other: &str| is_filled(state, name, other) || !is_filled(state, name, node);
-    if staying().filter(|(other, host)| !host.is_diskless && has_data(other)).count() < 2 {
+    // A volume with one copy must be able to give up a second one that was never filled.
+    let may_leave_one = volume.is_multi_copy && !is_filled(state, name, node) && state.required_level() >= SAFETY_LEVEL;
+    if staying().filter(|(other, host)| !host.is_diskless && has_data(other)).count() + usize::from(may_leave_one) < 2 {
         let message = format!("cannot remove the copy of {name} on {node}: a volume needs at least two copies");
         return refuse(message, format!("volume replace-copy {name} {node} NODE"));
     }
@@ -355,13 +369,30 @@ pub fn plan_convert(edit: &mut Edit<'_>, name: &str) -> Result<u64, CatalogError
     let Some(set) = copy_set(edit.state, name) else {
         return Err(CatalogError::usage(format!("{name} follows the two-copy rules already")));
     };
-    if set.hosts.len() != 2 || set.hosts.values().any(|host| host.site != set.site) {
+    if set.hosts.len() != 2 || volume.copies.len() != 2 || set.hosts.values().any(|host| host.site != set.site) {
         let message = format!("cannot convert {name}: it must have two synchronous copies, and no other host");
         return Err(CatalogError::usage(message).next(show(name)));
     }
-    check_rules_can_change(edit, name, &volume)?;
-    check_managed(edit, name, &volume)?;
+    begin_conversion(edit, name, &volume)
+}
+
+/// Plans `volume convert --multi-copy`, and returns the id of the operation. `None` if the volume follows those rules already.
+///
+/// # Errors
+/// The volume is busy or resyncing, has no good copy online, or does not use protocol C.
+pub fn plan_convert_to_multi_copy(edit: &mut Edit<'_>, name: &str) -> Result<Option<u64>, CatalogError> {
+    let volume = idle_volume(edit, name)?;
+    if volume.is_multi_copy {
+        return Ok(None);
+    }
+    check_pair_protocol(name, &volume)?;
+    edit.require_safety_level();
+    begin_conversion(edit, name, &volume).map(Some)
+}
+
+fn begin_conversion(edit: &mut Edit<'_>, name: &str, volume: &Volume) -> Result<u64, CatalogError> {
     let mut operation = new_operation(edit, OperationKind::Convert, volume.size);
-    operation.nodes = prepared(volume.copies.keys());
+    plan_change_of_rules(edit, name, volume, &mut operation)?;
+    check_managed(edit, name, volume)?;
     begin(edit, name, operation)
 }

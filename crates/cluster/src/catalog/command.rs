@@ -87,6 +87,12 @@ pub struct NewVolume {
     /// The number of copies. `None` means one on each of `nodes`, or two.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copies: Option<usize>,
+    /// Whether a volume with two copies follows the multi-copy rules. Any other number of copies always does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_multi_copy: bool,
+    /// The size of a clone in bytes. `None` means that of its snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clone_size: Option<u64>,
     /// The directory at which the volume's file system is mounted.
     pub mount: Option<String>,
     /// The file system type.

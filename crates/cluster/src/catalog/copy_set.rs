@@ -95,7 +95,7 @@ pub fn serving_site(state: &ClusterState, volume: &str) -> Option<u8> {
 }
 
 /// The minimum of a site with so many copies and diskless hosts. By default, it survives the loss of one copy.
-fn site_minimum(volume: &Volume, copies: usize, diskless: usize) -> usize {
+pub(super) fn site_minimum(volume: &Volume, copies: usize, diskless: usize) -> usize {
     let default = if copies <= 2 { 1 } else { copies / 2 + 1 };
     configured_minimum(volume, copies, diskless).unwrap_or(default).min(copies)
 }
@@ -119,6 +119,11 @@ fn set_minimums(set: &mut CopySet, volume: &Volume, counts: impl Fn(&str) -> boo
     set.minimums = minimums.filter(|(_, minimum)| *minimum > 1).collect();
 }
 
+/// Whether a copy counts for the minimum although it may not be filled. An outage must not lower the minimum.
+fn is_late(volume: &Volume, node: &str) -> bool {
+    volume.copies.get(node).is_some_and(|copy| copy.backlog.is_late)
+}
+
 /// Returns `set` with the minimums for its filled copies that stay. A copy and its replacement count as one.
 pub(super) fn with_current_minimums(state: &ClusterState, name: &str, volume: &Volume, set: &CopySet) -> CopySet {
     let leaves =
@@ -127,7 +132,9 @@ pub(super) fn with_current_minimums(state: &ClusterState, name: &str, volume: &V
         |node: &str| set.hosts.iter().any(|(old, it)| it.replaced_by.as_deref() == Some(node) && !leaves(old, it));
     let counts = |node: &str| {
         set.hosts.get(node).is_some_and(|host| {
-            !leaves(node, host) && !is_stand_in(node) && (host.is_diskless || is_filled(state, name, node))
+            !leaves(node, host)
+                && !is_stand_in(node)
+                && (host.is_diskless || is_filled(state, name, node) || is_late(volume, node))
         })
     };
     let mut updated = set.clone();
@@ -145,7 +152,8 @@ pub(super) fn seed(
     set: Option<CopySet>,
 ) {
     let set = set.map(|mut set| {
-        let counts = |node: &str| nodes.contains(node) || volume.diskless_hosts.contains_key(node);
+        let counts =
+            |node: &str| nodes.contains(node) || volume.diskless_hosts.contains_key(node) || is_late(volume, node);
         set_minimums(&mut set, volume, counts, |_| false);
         set
     });

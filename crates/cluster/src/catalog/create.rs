@@ -1,9 +1,9 @@
-//! Plans `volume create` and `volume clone`: checks the request, and chooses the nodes, the minor number and the port.
+//! Plans `volume create` and `volume clone`: checks the request, and chooses the minor number and the port.
 
 use core::net::IpAddr;
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::node_choice::{choose_nodes, may_get_late_copy};
 use super::size::checked_size;
 use super::{
     Catalog, CatalogError, DEFAULT_POOL, Edit, Mount, MountState, NewVolume, Operation, OperationKind, PoolUsage,
@@ -18,8 +18,8 @@ use shimai_model::copies::COPIES_MAX;
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::names;
 
-/// The number of copies of a volume without `--copies`, and the smallest.
-const COPIES_MIN: usize = 2;
+/// The number of copies of a volume without `--copies`.
+pub(super) const PAIR: usize = 2;
 
 /// A volume in slot N has the minor number `MINOR_BASE + N` and the port `PORT_BASE + N`.
 const SLOTS: u16 = 1000;
@@ -88,7 +88,8 @@ pub fn check_new_volume(edit: &Edit<'_>, request: &NewVolume, origin: Origin<'_>
             None,
         ),
         Origin::Snapshot { volume, snapshot } => {
-            let (size, source) = (finished_snapshot(catalog, volume, snapshot)?.size, catalog.volume(volume)?);
+            let size = clone_size(request, finished_snapshot(catalog, volume, snapshot)?)?;
+            let source = catalog.volume(volume)?;
             // The options of an adopted volume may configure its own TLS, and the quorum options fit its own copies.
             let options = source.options.iter().filter(|(name, _)| *name != "net.tls" && !is_multi_copy_option(name));
             let options = options.map(|(name, value)| (name.clone(), value.clone())).collect();
@@ -102,7 +103,7 @@ pub fn check_new_volume(edit: &Edit<'_>, request: &NewVolume, origin: Origin<'_>
     check_pool(catalog, &volume.pool)?;
     (volume.mount, volume.vip) = (new_mount(request, volume.size, source)?, request.vip.clone());
     let copies = copy_count(request)?;
-    volume.is_multi_copy = copies > COPIES_MIN;
+    volume.is_multi_copy = request.is_multi_copy || copies != PAIR;
     check_named_nodes(edit, request, &volume.pool)?;
     check_resources(edit, name, &volume, copies)?;
     Ok(volume)
@@ -132,28 +133,58 @@ pub fn plan_create(
     };
     let nodes = choose_nodes(edit, request, &volume, snapshot.as_ref(), offers)?;
     let slot = free_slot(&edit.catalog, offers)?;
-    let are_equal = nodes.iter().all(|node| offers.get(node).is_some_and(|offer| offer.usage.reads_zeroes));
+    let online = || nodes.iter().filter(|node| is_online(edit.state, node));
+    let are_equal = online().all(|node| offers.get(node).is_some_and(|offer| offer.usage.reads_zeroes));
+    let is_remote = |snapshot: &&Snapshot| !online().any(|node| snapshot.parts.contains_key(node));
+    let remote = snapshot.as_ref().filter(is_remote).map(|it| remote_source(edit.state, it)).transpose()?;
+    let is_larger = snapshot.as_ref().is_some_and(|snapshot| snapshot.size < volume.size);
+    if nodes.len() == 1 || remote.is_some() || is_larger {
+        edit.require_safety_level();
+    } else if volume.is_multi_copy || volume.rebuild_after_seconds.is_some() {
+        edit.require_copies_level();
+    }
+    if let Some(mount) = volume.mount.as_mut().filter(|_| is_larger) {
+        mount.state = MountState::NeedsGrow;
+    }
     let mut operation = new_operation(edit, OperationKind::Create, volume.size);
     for (node_id, node) in (0..).zip(nodes) {
+        let progress = Progress { node_id, minor: MINOR_BASE + u32::from(slot), ..Progress::default() };
+        if !is_online(edit.state, &node) {
+            operation.late_nodes.insert(node, progress);
+            continue;
+        }
         let source = match &snapshot {
-            Some(snapshot) => source_on(snapshot, &node),
-            None if are_equal || node_id == 0 => Source::Blank,
+            Some(snapshot) => remote.clone().unwrap_or_else(|| source_on(snapshot, &node)),
+            None if are_equal || operation.nodes.is_empty() => Source::Blank,
             None => Source::Peer,
         };
-        let (new_disk, minor) = (Some(edit.new_disk(name, &volume.pool)), MINOR_BASE + u32::from(slot));
-        operation.nodes.insert(node, Progress { new_disk, source, node_id, minor, ..Progress::default() });
-    }
-    if let Some(snapshot) = &snapshot {
-        check_has_source(&operation, snapshot)?;
-    }
-    if volume.is_multi_copy || volume.rebuild_after_seconds.is_some() {
-        edit.require_copies_level();
+        let new_disk = Some(edit.new_disk(name, &volume.pool));
+        operation.nodes.insert(node, Progress { new_disk, source, ..progress });
     }
     let id = operation.id;
     (volume.id, volume.port, volume.created, volume.operation) = (id, PORT_BASE + slot, edit.now, Some(operation));
     edit.catalog.next_slot = (slot + 1) % SLOTS;
     edit.catalog.volumes.insert(name.clone(), volume);
     Ok(id)
+}
+
+fn clone_size(request: &NewVolume, snapshot: &Snapshot) -> Result<u64, CatalogError> {
+    let size = request.clone_size.map_or(Ok(snapshot.size), checked_size)?;
+    if size < snapshot.size {
+        let least = format_size(snapshot.size);
+        return Err(CatalogError::usage(format!("the snapshot has {least}, and its clone cannot be smaller")));
+    }
+    Ok(size)
+}
+
+/// The source for a clone none of whose nodes has the snapshot.
+fn remote_source(state: &ClusterState, snapshot: &Snapshot) -> Result<Source, CatalogError> {
+    let Some((_, part)) = snapshot.parts.iter().find(|(node, _)| is_online(state, node)) else {
+        return Err(
+            CatalogError::of(ErrorKind::Unavailable, "no node that has the snapshot is online").next("snapshot list")
+        );
+    };
+    Ok(Source::RemoteSnapshot { disk: part.disk.clone(), bytes: snapshot.size })
 }
 
 pub(super) fn new_operation(edit: &mut Edit<'_>, kind: OperationKind, size: u64) -> Operation {
@@ -242,7 +273,7 @@ pub(super) fn source_on(snapshot: &Snapshot, node: &str) -> Source {
 }
 
 pub(super) fn check_has_source(operation: &Operation, snapshot: &Snapshot) -> Result<(), CatalogError> {
-    if operation.nodes.values().any(|progress| progress.source != Source::Peer) {
+    if operation.nodes.values().any(|progress| matches!(progress.source, Source::Snapshot { .. })) {
         return Ok(());
     }
     let nodes = snapshot.parts.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -344,27 +375,32 @@ fn mount_point(text: &str) -> Result<String, CatalogError> {
 }
 
 /// The number of copies that a request asks for.
-fn copy_count(request: &NewVolume) -> Result<usize, CatalogError> {
+pub(super) fn copy_count(request: &NewVolume) -> Result<usize, CatalogError> {
     let (named, different) = (request.nodes.len(), BTreeSet::from_iter(&request.nodes).len());
-    let copies = request.copies.unwrap_or(different.max(COPIES_MIN));
-    if !(COPIES_MIN..=COPIES_MAX).contains(&copies) {
-        return Err(CatalogError::usage(format!("a volume has {COPIES_MIN} to {COPIES_MAX} copies, not {copies}")));
+    // One node in `--nodes` may be a mistake, so a single copy needs a second option.
+    let copies = request.copies.unwrap_or(if request.is_multi_copy && named == 1 { 1 } else { different.max(PAIR) });
+    if !(1..=COPIES_MAX).contains(&copies) {
+        return Err(CatalogError::usage(format!("a volume has 1 to {COPIES_MAX} copies, not {copies}")));
     }
     match copies {
         _ if named == 0 || named == copies && different == copies => Ok(copies),
-        COPIES_MIN if request.copies.is_none() && named > COPIES_MIN => {
+        1 => Err(CatalogError::usage("a volume with one copy needs exactly one node in --nodes")),
+        PAIR if request.copies.is_none() && named > PAIR => {
             Err(CatalogError::usage("--nodes names a node twice; each copy needs a node of its own"))
         }
-        COPIES_MIN => Err(CatalogError::usage("a volume has two copies, so --nodes needs two different nodes")),
+        PAIR => Err(CatalogError::usage("a volume has two copies, so --nodes needs two different nodes")),
         _ => Err(CatalogError::usage(format!("--nodes needs {copies} different nodes, one for each copy"))),
     }
 }
 
 fn check_named_nodes(edit: &Edit<'_>, request: &NewVolume, pool: &str) -> Result<(), CatalogError> {
-    request
-        .nodes
-        .iter()
-        .try_for_each(|node| check_node(edit.state, node).and_then(|()| check_pool_on(&edit.catalog, pool, node)))
+    for node in &request.nodes {
+        if !may_get_late_copy(edit, node) {
+            check_node(edit.state, node)?;
+        }
+        check_pool_on(&edit.catalog, pool, node)?;
+    }
+    Ok(())
 }
 
 /// The IP address in the text of a virtual IP, which may end with a prefix length.
@@ -431,20 +467,6 @@ fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume, copies: usize) 
     })
 }
 
-/// The free space in a pool of a node that can take a disk of `size` bytes, and run it.
-fn free_space(
-    edit: &Edit<'_>,
-    configuration: &Configuration,
-    (pool, node): (&str, &str),
-    size: u64,
-    offers: &NodeOffers,
-) -> Result<u64, CatalogError> {
-    check_node(edit.state, node)?;
-    check_pool_on(&edit.catalog, pool, node)?;
-    check_schedulable(edit.state, configuration, node)?;
-    check_room(&edit.catalog, offers, (pool, node), size)
-}
-
 /// Checks that the scheduler may start a volume on a node.
 pub(super) fn check_schedulable(
     state: &ClusterState,
@@ -459,64 +481,6 @@ pub(super) fn check_schedulable(
             .next("node list"));
     }
     Ok(())
-}
-
-/// The nodes that can become a host of the volume with a disk in `pool`, best first, and the objections of the others.
-///
-/// Prefers nodes that have the snapshot of a clone, then those with the most free space, then those with the fewest volumes.
-pub(super) fn candidates(
-    edit: &Edit<'_>,
-    volume: &Volume,
-    pool: &str,
-    snapshot: Option<&Snapshot>,
-    offers: &NodeOffers,
-) -> (Vec<String>, Vec<CatalogError>) {
-    let (configuration, mut candidates, mut objections) = (edit.configuration(), Vec::new(), Vec::new());
-    for node in configuration.nodes.iter().map(|node| &node.name).filter(|node| volume.host(node).is_none()) {
-        let lacks_snapshot = snapshot.is_some_and(|snapshot| !snapshot.parts.contains_key(node));
-        let volumes = edit.catalog.volumes.values().filter(|it| it.copies.contains_key(node)).count();
-        match free_space(edit, &configuration, (pool, node), volume.size, offers) {
-            // Small differences in free space are noise, and must not outweigh the number of volumes.
-            Ok(free) => candidates.push((lacks_snapshot, Reverse(free >> 26), volumes, node.clone())),
-            Err(objection) => objections.push(objection),
-        }
-    }
-    candidates.sort();
-    (candidates.into_iter().map(|(.., node)| node).collect(), objections)
-}
-
-fn choose_nodes(
-    edit: &Edit<'_>,
-    request: &NewVolume,
-    volume: &Volume,
-    snapshot: Option<&Snapshot>,
-    offers: &NodeOffers,
-) -> Result<Vec<String>, CatalogError> {
-    if !request.nodes.is_empty() {
-        let configuration = edit.configuration();
-        for node in &request.nodes {
-            free_space(edit, &configuration, (&volume.pool, node), volume.size, offers)?;
-        }
-        return Ok(request.nodes.clone());
-    }
-    let (name, copies) = (&request.name, copy_count(request)?);
-    let (nodes, objections) = candidates(edit, volume, &volume.pool, snapshot, offers);
-    let found = nodes.len();
-    if found >= copies {
-        return Ok(nodes.into_iter().take(copies).collect());
-    }
-    let reasons = objections.iter().map(|it| it.message.as_str()).collect::<Vec<_>>().join("\n");
-    let message = match (copies, objections.is_empty()) {
-        (COPIES_MIN, true) => format!("cannot create {name}: a volume needs two nodes, and the cluster has only one"),
-        (COPIES_MIN, false) => format!("cannot create {name}: fewer than two nodes can take a copy\n{reasons}"),
-        (_, true) => format!("cannot create {name}: {copies} copies need {copies} nodes, and the cluster has {found}"),
-        (_, false) => format!("cannot create {name}: fewer than {copies} nodes can take a copy\n{reasons}"),
-    };
-    let next = objections.first().map_or_else(|| Some("cluster token".into()), |first| first.next.clone());
-    let kind = [ErrorKind::NoSpace, ErrorKind::Unavailable]
-        .into_iter()
-        .find(|kind| objections.iter().any(|it| it.kind() == *kind));
-    Err(CatalogError { next, kind, ..CatalogError::new(message) })
 }
 
 /// The next slot whose minor number and port are free on all nodes that replied. The search goes round, so that a new volume does not get

@@ -13,6 +13,7 @@
 //!
 //! Not here: disks and processes (`daemon`), and proposing entries (`manager`). `docs/dev/volumes.md` has the protocol.
 
+mod absent_hosts;
 mod advance;
 mod advance_copies;
 mod attachments;
@@ -28,6 +29,7 @@ mod goals;
 mod interval;
 mod labels;
 mod moves;
+mod node_choice;
 mod placement;
 mod pools;
 mod resources;
@@ -45,6 +47,7 @@ mod tests;
 mod users;
 mod writers;
 
+pub use absent_hosts::has_good_copy;
 pub use advance::advance;
 pub use advance_copies::{advance_copies, has_due_copy_changes};
 pub use attachments::{
@@ -53,7 +56,8 @@ pub use attachments::{
 };
 pub use change::{plan_delete, plan_grow, plan_replace, plan_rollback, record_adoption};
 pub use change_copies::{
-    check_site_is_known, choose_replacement, copy_pool, plan_add_copy, plan_convert, plan_move_site, plan_remove_copy,
+    check_site_is_known, choose_replacement, copy_pool, plan_add_copy, plan_convert, plan_convert_to_multi_copy,
+    plan_move_site, plan_remove_copy,
 };
 pub use command::{
     NewCopy, NewVolume, PoolCommand, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
@@ -71,6 +75,7 @@ pub use goals::{
 pub use interval::{format_interval, parse_interval};
 pub use labels::change_labels;
 pub use moves::move_objection;
+pub use node_choice::crowded_zone;
 pub use placement::{check_configuration, check_site_is_allowed};
 pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
 pub use resources::{address_service, check_volumes_are_kept, mount_service, volume_service};

@@ -68,8 +68,9 @@ pub fn plan_pool(
         let message = format!("cannot create pool {name} on {node}, which is offline; leave it out with --nodes");
         return Err(CatalogError::of(ErrorKind::Unavailable, message).next("status"));
     }
-    let overlaps =
-        |pool: &Pool| pool.kind == wanted.kind && pool_nodes(state, pool).iter().any(|it| targets.contains(it));
+    let overlaps = |pool: &Pool| {
+        is_same_storage(&pool.kind, &wanted.kind) && pool_nodes(state, pool).iter().any(|it| targets.contains(it))
+    };
     if let Some((other, _)) = catalog.pools.iter().find(|(other, pool)| *other != name && overlaps(pool)) {
         return Err(
             CatalogError::of(ErrorKind::InUse, format!("pool {other} already uses that storage")).next("pool list")
@@ -79,12 +80,19 @@ pub fn plan_pool(
     Ok(PoolPlan { kind: wanted.kind, nodes: targets, changes_catalog })
 }
 
+fn is_same_storage(one: &PoolKind, other: &PoolKind) -> bool {
+    one == other || one.directory().is_some_and(|path| other.directory() == Some(path))
+}
+
 /// Adds a pool to the catalog, or adds nodes to it.
 ///
 /// # Errors
 /// As [`plan_pool`].
 pub fn create_pool(edit: &mut Edit<'_>, name: &str, kind: &PoolKind, nodes: &[String]) -> Result<(), CatalogError> {
     let kind = plan_pool(edit.state, name, kind, nodes)?.kind;
+    if matches!(kind, PoolKind::ThinDirectory { .. }) {
+        edit.require_safety_level();
+    }
     let nodes = match edit.catalog.pools.get(name) {
         Some(existing) => merged_nodes(existing, nodes),
         None => nodes.iter().cloned().collect(),
@@ -135,6 +143,7 @@ fn checked_kind(kind: &PoolKind) -> Result<PoolKind, CatalogError> {
     match kind {
         PoolKind::Default => Err(CatalogError::usage("a pool needs --dir, --lvm or --lvm-thin")),
         PoolKind::Directory { path } => normal_path(path).map(|path| PoolKind::Directory { path }),
+        PoolKind::ThinDirectory { path } => normal_path(path).map(|path| PoolKind::ThinDirectory { path }),
         PoolKind::Lvm { group } => check_lvm_name(group).map(|()| kind.clone()),
         PoolKind::LvmThin { group, pool } => check_lvm_name(group).and(check_lvm_name(pool)).map(|()| kind.clone()),
     }
@@ -202,6 +211,7 @@ mod tests {
             ("default", directory("/p"), "a", "already exists"),
             ("fast", directory("/p"), "a", "already exists"),
             ("p", directory("/fast/"), "a", "pool fast already uses"),
+            ("p", PoolKind::ThinDirectory { path: "/fast".into() }, "a", "pool fast already uses"),
             ("p", directory("p"), "a", "absolute path"),
             ("p", directory("/p/../q"), "a", "absolute path"),
             ("p", directory("/p\"; disk /q"), "a", "absolute path"),

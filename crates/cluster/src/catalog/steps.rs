@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::absent_hosts::{backlog_step, record_backlog_step};
 use super::advance::{advance, undo};
 use super::{
     Catalog, CatalogError, Disk, Edit, Failure, MountState, Operation, OperationKind, Progress, Source, Stage,
@@ -74,6 +75,23 @@ pub enum Step {
         /// The size of the volume.
         size: u64,
     },
+    /// Confirms that the volume is down on a host that has missed an operation, and builds or extends its disk.
+    PrepareHost {
+        /// The disk of the node's copy. `None` on a diskless host.
+        disk: Option<Disk>,
+        /// The size of the volume.
+        size: u64,
+    },
+    /// Confirms that a disk with the data from before a rollback is unused, and may get a tombstone.
+    DiscardOldDisk {
+        /// The disk of the node's copy.
+        disk: Disk,
+    },
+    /// Begins the full resync of a copy that has missed the change to the multi-copy rules, unless it is filled.
+    InvalidateCopy {
+        /// The disk of the node's copy.
+        disk: Disk,
+    },
 }
 
 /// The result of a [`Step`].
@@ -82,7 +100,7 @@ pub enum Step {
 pub enum StepResult {
     /// The step has succeeded.
     Done,
-    /// [`Step::BuildDisk`] has succeeded.
+    /// [`Step::BuildDisk`] has succeeded, or [`Step::PrepareHost`] has built a disk.
     Built {
         /// The path of the finished disk.
         path: String,
@@ -146,6 +164,9 @@ fn idle_step(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> O
     if let Some(copy) = volume.copies.get(node).filter(|copy| copy.member != member) {
         return Some(Step::CheckDisk { disk: copy.disk.clone() });
     }
+    if let Some(step) = backlog_step(volume, node) {
+        return Some(step);
+    }
     if holder(state, name) != Some(node) {
         return None;
     }
@@ -183,6 +204,9 @@ pub fn record_step(edit: &mut Edit<'_>, node: &str, volume: &str, step: &Step, r
                 record_failure(edit, node, volume, reason);
             }
             (Step::CheckDisk { .. }, StepResult::DiskMissing) => change::refill_missing_disk(edit, volume, node),
+            (Step::PrepareHost { .. } | Step::DiscardOldDisk { .. } | Step::InvalidateCopy { .. }, _) => {
+                record_backlog_step(edit, node, volume, step, result);
+            }
             (Step::Format { .. }, StepResult::Done) => record_format(edit, node, volume),
             _ => _ = record_success(edit, node, volume, step, result),
         }

@@ -45,6 +45,7 @@ fn ban_reason(state: &ClusterState, volume: &Volume, node: &str) -> Option<&'sta
         Some(OperationKind::RemoveCopy) => Some("is-being-removed"),
         Some(OperationKind::Convert) => Some("is-being-converted"),
         Some(_) => Some("gets-a-new-disk"),
+        None if volume.is_unprepared(node) => Some("has-an-unprepared-disk"),
         // A start without the disk would fail, and that failure would outlast the replacement of the disk.
         None => (state.members.get(node)?.number != volume.copies.get(node)?.member).then_some("has-an-unchecked-disk"),
     }

@@ -34,7 +34,7 @@ fn sixth_copy_is_accepted_only_during_a_replacement() {
 fn invalid_set_is_refused_with_the_reason() {
     for (set, reason) in [
         (set_of(&[0; 9]), "9 hosts"),
-        (with_host(set_of(&[0, 0]), "n1", |host| host.is_diskless = true), "at least two hosts"),
+        (with_host(set_of(&[0]), "n0", |host| host.is_diskless = true), "n0 has no disk"),
         (with_host(set_of(&[0, 0]), "n1", |host| host.node_id = 32), "n1 has node-id 32"),
         (with_host(set_of(&[0, 0]), "n1", |host| host.node_id = 0), "n0 and n1 both"),
         (with_host(set_of(&[0, 0, 2]), "n2", |host| host.is_diskless = true), "n2 has no disk"),

@@ -14,6 +14,9 @@ use crate::model::copies::{CopyHost, CopySet};
 use crate::model::names::nearest;
 use crate::model::units::SECTOR_BYTES;
 
+/// The path of a disk that its node has yet to build. No file can have it.
+const UNBUILT_DISK: &str = "/dev/null/not-built-yet";
+
 /// The sections in which a volume can have options.
 const SECTIONS: [Section; 4] = [Section::Options, Section::Net, Section::Disk, Section::Handlers];
 
@@ -201,6 +204,10 @@ fn resource(name: &str, volume: &Volume, hosts: &str, set: Option<&CopySet>) -> 
         // The option also keeps a resource with only two hosts under the multi-copy rules.
         let [by_quorum, by_redundancy] = QUORUM_OPTIONS;
         options.remove(by_redundancy);
+        if set.copies().count() == 1 {
+            // A resource with one host needs both options for that.
+            options.insert(by_redundancy.into(), "1".into());
+        }
         options.insert(by_quorum.into(), quorum(set, set.site).to_string());
     }
     options.insert("disk.size".into(), format!("{}s", volume.size / SECTOR_BYTES));
@@ -258,7 +265,8 @@ fn host(node: &str, copy: &VolumeCopy, address: SocketAddr, set: Option<&CopySet
     if own.is_some_and(|(_, host)| host.is_diskless) {
         lines.push("disk none".into());
     } else {
-        lines.push(format!("disk {}", quoted(&copy.disk.path)));
+        let path = if copy.disk.is_unbuilt() { UNBUILT_DISK } else { &copy.disk.path };
+        lines.push(format!("disk {}", quoted(path)));
         lines.push(format!("meta-disk {}", copy.disk.meta_disk.as_deref().unwrap_or("internal")));
     }
     let mut text = format!("    on {} {{\n        {};\n", host_name(node), lines.join(";\n        "));

@@ -116,8 +116,9 @@ fn only_a_volume_with_more_than_two_copies_needs_the_new_level() {
 #[test]
 fn invalid_number_of_copies_is_refused() {
     for (copies, nodes, expected) in [
-        (1, "", "2 to 5 copies"),
-        (6, "", "2 to 5 copies"),
+        (0, "", "1 to 5 copies"),
+        (6, "", "1 to 5 copies"),
+        (1, "a,b", "exactly one node"),
         (4, "", "4 copies need 4 nodes"),
         (3, "a,b", "needs 3 different nodes"),
         (3, "a,b,b", "needs 3 different nodes"),

@@ -164,10 +164,9 @@ fn clone_goes_where_the_snapshot_is_and_is_never_formatted() {
         NewVolume { mount: Some("/mnt".into()), ..request("copy") },
         Origin::Snapshot { volume: "data", snapshot: "s" },
     );
-    assert_refused(
-        cluster.plan(&NewVolume { nodes: vec!["a".into(), "c".into()], ..clone.clone() }, origin),
-        "only on b",
-    );
+    let mut degraded = cluster.clone();
+    degraded.lose("b");
+    assert_refused(degraded.plan(&clone, origin), "no node that has the snapshot is online");
     assert_refused(cluster.plan(&clone, Origin::Snapshot { volume: "data", snapshot: "t" }), "no snapshot");
     cluster.plan(&clone, origin).unwrap();
     assert_refused(cluster.edit(|edit, _| plan_delete(edit, "data", false)), "its clone copy");

@@ -14,9 +14,9 @@ pub use export::{EXPORT_PORT, VolumeExport};
 pub use requests::{Goal, RequestKey, RequestRecord};
 pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, SAFETY_LEVEL, can_apply};
 pub use types::{
-    Catalog, ContentsCheck, DEFAULT_POOL, Disk, DiskId, Failure, JobKind, Mount, MountState, Operation, OperationKind,
-    Pool, PoolKind, PoolUsage, Progress, SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotPart, SnapshotState, Source, Stage,
-    StoppedDisk, Tombstone, VOLUMES_MAX, Volume, VolumeClient, VolumeCopy,
+    Backlog, Catalog, ContentsCheck, DEFAULT_POOL, Disk, DiskId, Failure, JobKind, Mount, MountState, OldData,
+    Operation, OperationKind, Pool, PoolKind, PoolUsage, Progress, SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotPart,
+    SnapshotState, Source, Stage, StoppedDisk, Tombstone, VOLUMES_MAX, Volume, VolumeClient, VolumeCopy,
 };
 
 use super::ClusterState;

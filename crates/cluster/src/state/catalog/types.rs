@@ -96,6 +96,11 @@ pub enum PoolKind {
         /// The thin pool in that group.
         pool: String,
     },
+    /// Sparse files in a directory, which take space only for the data that they hold.
+    ThinDirectory {
+        /// The absolute path of the directory.
+        path: String,
+    },
 }
 
 /// A file or block device on one node: a copy of a volume, or a part of a snapshot.
@@ -214,6 +219,33 @@ pub struct VolumeCopy {
     /// The epoch of the last forced grant whose data the disk has received. A later one discards what the disk has.
     #[serde(skip_serializing_if = "is_default")]
     pub forced_epoch: u64,
+    /// What the host has to do because operations were committed without it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub backlog: Backlog,
+}
+
+/// The effects of the operations that a host has missed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Backlog {
+    /// Whether the node must stop the volume, and build or extend its disk. Until then it cannot join the in-sync set.
+    pub needs_preparation: bool,
+    /// Why no resync can continue from the data on the disk.
+    pub old_data: Option<OldData>,
+    /// Whether the copy has missed the start of the grant record. It counts for the minimum even before it is filled.
+    pub is_late: bool,
+}
+
+/// The origin of data that is unrelated to the volume's grant record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum OldData {
+    /// A rollback has replaced the data. The copy needs a new disk.
+    BeforeRollback,
+    /// The volume has changed to the multi-copy rules. The disk stays, and needs a full resync.
+    OfPair,
 }
 
 /// The file system on a volume.
@@ -291,6 +323,9 @@ pub struct Operation {
     pub generation: u64,
     /// The nodes that take part.
     pub nodes: BTreeMap<String, Progress>,
+    /// The offline nodes that get a copy of a new volume. They build their disks when they return.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub late_nodes: BTreeMap<String, Progress>,
     /// Whether a delete or a rollback is undone if the volume has a client record, because it was not forced.
     #[serde(skip_serializing_if = "is_default")]
     pub needs_no_clients: bool,
@@ -321,7 +356,7 @@ pub enum OperationKind {
     ReplaceCopy,
     /// Stops the volume on a host that has left the in-sync set, and removes that host.
     RemoveCopy,
-    /// Stops the volume, and returns it to the two-copy rules.
+    /// Stops the volume, and changes it to the other set of rules.
     Convert,
     /// Stops the volume and removes it.
     Delete {
@@ -404,6 +439,13 @@ pub enum Source {
     },
     /// The data of the peer. The disk starts as Inconsistent, and a resync fills it.
     Peer,
+    /// The data of a snapshot that only other nodes have. The disk starts as UpToDate.
+    RemoteSnapshot {
+        /// One part of the snapshot, which identifies it. The node may read any part.
+        disk: Disk,
+        /// The size of the snapshot.
+        bytes: u64,
+    },
 }
 
 /// A read-only image of a volume at one instant.
@@ -608,6 +650,7 @@ impl Catalog {
     pub fn reader_of(&self, snapshot: &Snapshot) -> Option<&str> {
         let reads = |progress: &Progress| match &progress.source {
             Source::Snapshot { disk, .. } => snapshot.parts.values().any(|part| part.disk.id == disk.id),
+            Source::RemoteSnapshot { disk, .. } => snapshot.disks().any(|(_, it)| it.id == disk.id),
             Source::Blank | Source::Peer => false,
         };
         let is_reader = |volume: &Volume| volume.operation.iter().flat_map(|it| it.nodes.values()).any(reads);
@@ -627,6 +670,25 @@ impl Catalog {
     }
 }
 
+impl PoolKind {
+    /// The directory that the operator has chosen, if the pool has one.
+    #[must_use]
+    pub fn directory(&self) -> Option<&str> {
+        match self {
+            Self::Directory { path } | Self::ThinDirectory { path } => Some(path),
+            Self::Default | Self::Lvm { .. } | Self::LvmThin { .. } => None,
+        }
+    }
+}
+
+impl Disk {
+    /// Whether the disk's node has yet to build it.
+    #[must_use]
+    pub fn is_unbuilt(&self) -> bool {
+        self.pool.is_some() && self.path.is_empty()
+    }
+}
+
 impl Volume {
     /// The copies and the diskless hosts, each with its node.
     pub fn hosts(&self) -> impl Iterator<Item = (&String, &VolumeCopy)> {
@@ -639,16 +701,24 @@ impl Volume {
         self.copies.get(node).or_else(|| self.diskless_hosts.get(node))
     }
 
+    /// Whether the node is a host that has missed an operation, and has not prepared its disk since.
+    #[must_use]
+    pub fn is_unprepared(&self, node: &str) -> bool {
+        self.host(node).is_some_and(|host| host.backlog.needs_preparation)
+    }
+
     /// Whether the volume follows the multi-copy rules, or will when its operation is committed.
     #[must_use]
     pub fn will_be_multi_copy(&self) -> bool {
         self.is_multi_copy || self.operation.as_ref().is_some_and(|operation| operation.kind.adds_host())
     }
 
-    /// Whether the node is a host, and no operation needs the volume stopped there.
+    /// Whether the node is a prepared host, and no operation needs the volume stopped there.
     #[must_use]
     pub fn may_run_on(&self, node: &str) -> bool {
-        self.host(node).is_some() && !self.operation.as_ref().is_some_and(|operation| operation.stops_on(node))
+        self.host(node).is_some()
+            && !self.is_unprepared(node)
+            && !self.operation.as_ref().is_some_and(|operation| operation.stops_on(node))
     }
 }
 

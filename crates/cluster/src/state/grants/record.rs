@@ -464,6 +464,13 @@ impl GrantLedger {
         entry: &GrantEntry,
         latest: impl Fn(&str) -> Option<Incarnation>,
     ) -> Result<(), GrantRefusal> {
+        // A node that was only cut off may still run the volume, on a disk that is too small or about to be deleted.
+        if let GrantEntry::Count { replica: grantee, .. } | GrantEntry::Force { grantee, .. } = entry
+            && self.catalog.volumes.get(resource).is_some_and(|volume| volume.is_unprepared(&grantee.node))
+            && !Mutant::CountUnpreparedCopy.active()
+        {
+            return Err(GrantRefusal::Unfit(grantee.node.clone()));
+        }
         let mut record = self.records.get(resource).cloned().unwrap_or_default();
         match self.copies.get_mut(resource) {
             Some(copies) => {

@@ -1,0 +1,171 @@
+//! Lets an operation go ahead without some hosts, and lets those hosts catch up.
+//!
+//! ```text
+//! missed a create or grow    PrepareHost ─▶ resync
+//! missed a rollback          DiscardOldDisk ─▶ PrepareHost ─▶ full resync
+//! missed a conversion        PrepareHost ─▶ InvalidateCopy ─▶ full resync
+//! ```
+//!
+//! An *absent* host is one that does not take part in the operation. The commit gives it a [`Backlog`](super::Backlog).
+//!
+//! Invariants: an unprepared host is banned, and outside the in-sync set. Old data is discarded only while a good copy is
+//! online. The grant record never starts again while an absent host holds the grant, because its lease may not have expired.
+
+use super::change::check_copy_is_online;
+use super::copy_health::good_copies;
+use super::{
+    CatalogError, Edit, MountState, OldData, Operation, Step, StepResult, Volume, VolumeCopy, copy_set,
+    is_asynchronous, is_in_sync, is_online,
+};
+use crate::state::ClusterState;
+use shimai_model::error_kind::ErrorKind;
+use shimai_model::mutants::Mutant;
+
+/// Whether a copy of the volume is online, in sync and not known to have a problem.
+#[must_use]
+pub fn has_good_copy(state: &ClusterState, name: &str) -> bool {
+    state.catalog().volumes.get(name).is_some_and(|volume| !good_copies(state, name, volume).is_empty())
+}
+
+/// Whether an operation leaves a host out because it is offline.
+///
+/// # Errors
+/// It is offline, and a member of a lower level would drop its backlog.
+pub(super) fn is_left_out(edit: &Edit<'_>, name: &str, node: &str) -> Result<bool, CatalogError> {
+    match edit.has_safety_level() {
+        true => Ok(!is_online(edit.state, node)),
+        false => check_copy_is_online(edit, name, node).map(|()| false),
+    }
+}
+
+/// The hosts that do not take part in an operation on all hosts.
+pub(super) fn absent_hosts(volume: &Volume, operation: &Operation) -> Vec<String> {
+    volume.hosts().map(|(node, _)| node).filter(|node| !operation.nodes.contains_key(*node)).cloned().collect()
+}
+
+/// Checks that the copies that take part reach the minimum, and that one of them has every acknowledged write.
+pub(super) fn check_enough_take_part(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    operation: &Operation,
+) -> Result<(), CatalogError> {
+    let (present, absent): (Vec<&str>, Vec<&str>) =
+        volume.copies.keys().map(String::as_str).partition(|node| operation.nodes.contains_key(*node));
+    if absent.is_empty() {
+        return Ok(());
+    }
+    let (absent, minimum) = (absent.join(", "), copy_set(state, name).map_or(1, |set| set.minimum(set.site)));
+    let message = if !good_copies(state, name, volume).iter().any(|node| present.contains(node)) {
+        format!("{name} has no copy that is online and in sync")
+    } else if present.iter().filter(|node| !is_asynchronous(state, name, node)).count() < minimum {
+        format!("{name} needs {minimum} copies, and has fewer without those on {absent}; bring those back first")
+    } else {
+        return Ok(());
+    };
+    Err(CatalogError::of(ErrorKind::Unavailable, message).next(format!("why {name}")))
+}
+
+/// Checks that an operation may start the grant record again without its absent hosts.
+pub(super) fn check_record_can_restart(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    operation: &Operation,
+) -> Result<(), CatalogError> {
+    check_enough_take_part(state, name, volume, operation)?;
+    let absent = absent_hosts(volume, operation);
+    if let Some(node) = absent.iter().find(|node| is_online(state, node) && !volume.is_unprepared(node)) {
+        // The scheduler would keep the volume running there.
+        return Err(CatalogError::new(format!("{node} is online again")));
+    }
+    let holder = state.grants.record(name).and_then(|record| record.holder.as_ref());
+    if holder.is_some_and(|holder| absent.contains(&holder.node)) && !Mutant::IgnoreAbsentHolder.active() {
+        return Err(lost_primary(name));
+    }
+    Ok(())
+}
+
+/// The refusal of a command that has to wait for a failover.
+pub(super) fn lost_primary(name: &str) -> CatalogError {
+    let mut error =
+        CatalogError::new(format!("{name} has lost its Primary; let the remaining copy become Primary first"));
+    error.is_transient = true;
+    error.next(format!("why {name}"))
+}
+
+/// Gives each absent copy of a grow its backlog.
+pub(super) fn defer_growth(edit: &mut Edit<'_>, name: &str, volume: &mut Volume, operation: &Operation) {
+    for (node, copy) in volume.copies.iter_mut().filter(|(node, _)| !operation.nodes.contains_key(*node)) {
+        defer(edit, name, &volume.pool, (node, copy));
+    }
+}
+
+/// Gives each absent host of a rollback or a conversion its backlog.
+pub(super) fn defer_restart(edit: &mut Edit<'_>, name: &str, volume: &mut Volume, operation: &Operation, old: OldData) {
+    let is_absent = |(node, _): &(&String, &mut VolumeCopy)| !operation.nodes.contains_key(*node);
+    volume.diskless_hosts.iter_mut().filter(is_absent).for_each(|(_, host)| host.backlog.needs_preparation = true);
+    for (node, copy) in volume.copies.iter_mut().filter(is_absent) {
+        defer(edit, name, &volume.pool, (node, copy));
+        copy.backlog.is_late = true;
+        let gets_new_disk = copy.disk.is_unbuilt() || copy.backlog.old_data == Some(OldData::BeforeRollback);
+        if !gets_new_disk && !Mutant::AbsentCopyKeepsOldData.active() {
+            copy.backlog.old_data = Some(old);
+        }
+    }
+}
+
+fn defer(edit: &mut Edit<'_>, name: &str, pool: &str, (node, copy): (&str, &mut VolumeCopy)) {
+    copy.backlog.needs_preparation = true;
+    if copy.disk.is_unbuilt() {
+        // The node may have built it for the old size or rules, without a report.
+        renew_disk(edit, name, pool, (node, copy));
+    }
+}
+
+/// Gives a copy an unbuilt disk in place of its own. An adopted copy moves to `pool`.
+fn renew_disk(edit: &mut Edit<'_>, name: &str, pool: &str, (node, copy): (&str, &mut VolumeCopy)) {
+    let new = edit.new_disk(name, copy.disk.pool.as_deref().unwrap_or(pool));
+    edit.discard(node, std::mem::replace(&mut copy.disk, new));
+}
+
+/// The next step of a host's backlog.
+pub(super) fn backlog_step(volume: &Volume, node: &str) -> Option<Step> {
+    let VolumeCopy { disk, backlog, .. } = volume.host(node)?;
+    match backlog.old_data {
+        Some(OldData::BeforeRollback) => Some(Step::DiscardOldDisk { disk: disk.clone() }),
+        _ if backlog.needs_preparation => {
+            Some(Step::PrepareHost { disk: volume.copies.contains_key(node).then(|| disk.clone()), size: volume.size })
+        }
+        Some(OldData::OfPair) => Some(Step::InvalidateCopy { disk: disk.clone() }),
+        None => None,
+    }
+}
+
+/// Records the result of a due [`backlog_step`].
+pub(super) fn record_backlog_step(edit: &mut Edit<'_>, node: &str, name: &str, step: &Step, result: &StepResult) {
+    let Some(mut volume) = edit.catalog.volumes.get(name).cloned() else { return };
+    let Some(host) = volume.copies.get_mut(node).or(volume.diskless_hosts.get_mut(node)) else { return };
+    let has_good_copy = has_good_copy(edit.state, name);
+    match (step, result) {
+        (Step::DiscardOldDisk { .. }, StepResult::Done) if has_good_copy && !is_in_sync(edit.state, name, node) => {
+            renew_disk(edit, name, &volume.pool, (node, host));
+            host.backlog.old_data = None;
+        }
+        (Step::PrepareHost { .. }, StepResult::Built { path }) => {
+            (host.disk.path, host.backlog.needs_preparation) = (path.clone(), false);
+        }
+        (Step::PrepareHost { disk, .. }, StepResult::Done) => {
+            host.backlog.needs_preparation = false;
+            if disk.is_some() && !has_good_copy {
+                // An operator may force this copy, whose replica and file system can have an earlier size.
+                volume.needs_resize = true;
+                let formatted = volume.mount.iter_mut().filter(|mount| mount.state == MountState::Ready);
+                formatted.for_each(|mount| mount.state = MountState::NeedsGrow);
+            }
+        }
+        (Step::InvalidateCopy { .. }, StepResult::Done) => host.backlog.old_data = None,
+        _ => {}
+    }
+    edit.catalog.volumes.insert(name.into(), volume);
+}

@@ -1,0 +1,172 @@
+//! Chooses the nodes for the copies of a new volume, and for a copy that moves.
+//!
+//! In this order, it prefers online nodes, the zones with the fewest copies of the volume, nodes that have the snapshot of a
+//! clone, the most free space, and the fewest volumes. All nodes without a zone count as one zone.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::change_copies::will_leave;
+use super::copy_set::site_minimum;
+use super::create::{PAIR, check_node, check_pool_on, check_room, check_schedulable, copy_count};
+use super::{CatalogError, Edit, NewVolume, NodeOffers, Snapshot, Volume, copy_pool, is_online};
+use crate::configuration::Configuration;
+use crate::scheduler::effective;
+use crate::state::{ClusterState, MemberKind};
+use shimai_model::error_kind::ErrorKind;
+
+/// The permanent node attribute that names a node's failure domain.
+const ZONE_ATTRIBUTE: &str = "zone";
+
+/// The nodes that could take a disk of one volume.
+struct Candidates {
+    configuration: Configuration,
+    nodes: Vec<Candidate>,
+    /// Why each other node cannot, or can only when it returns.
+    objections: Vec<CatalogError>,
+}
+
+/// The fields are in the order of preference within a zone.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    is_offline: bool,
+    lacks_snapshot: bool,
+    free: Reverse<u64>,
+    volumes: usize,
+    node: String,
+}
+
+impl Candidates {
+    fn find(edit: &Edit<'_>, volume: &Volume, pool: &str, snapshot: Option<&Snapshot>, offers: &NodeOffers) -> Self {
+        let (configuration, mut nodes, mut objections) = (edit.configuration(), Vec::new(), Vec::new());
+        for node in configuration.nodes.iter().map(|node| &node.name).filter(|node| volume.host(node).is_none()) {
+            match free_space(edit, &configuration, (pool, node), volume.size, offers) {
+                Ok(free) => {
+                    objections.extend(check_node(edit.state, node).err());
+                    nodes.push(Candidate {
+                        is_offline: !is_online(edit.state, node),
+                        lacks_snapshot: snapshot.is_some_and(|snapshot| !snapshot.parts.contains_key(node)),
+                        // Small differences in free space are noise, and must not outweigh the number of volumes.
+                        free: Reverse(free >> 26),
+                        volumes: edit.catalog.volumes.values().filter(|it| it.copies.contains_key(node)).count(),
+                        node: node.clone(),
+                    });
+                }
+                Err(objection) => objections.push(objection),
+            }
+        }
+        Self { configuration, nodes, objections }
+    }
+
+    /// The best node for one more copy beside those on `taken`.
+    fn best(&self, taken: &[String]) -> Option<String> {
+        let zone = |node: &str| zone_of(&self.configuration, node);
+        let neighbours = |node: &str| taken.iter().filter(|other| zone(other) == zone(node)).count();
+        let free = self.nodes.iter().filter(|it| !taken.contains(&it.node));
+        free.min_by_key(|it| (it.is_offline, neighbours(&it.node), *it)).map(|it| it.node.clone())
+    }
+}
+
+fn zone_of<'a>(configuration: &'a Configuration, node: &str) -> Option<&'a str> {
+    configuration.nodes.iter().find(|it| it.name == node)?.attributes.get(ZONE_ATTRIBUTE).map(String::as_str)
+}
+
+/// A zone with several copies of a volume, and their nodes, if another zone with the volume's pool has no copy.
+#[must_use]
+pub fn crowded_zone(state: &ClusterState, name: &str) -> Option<(String, Vec<String>)> {
+    let (configuration, volume) = (effective::written(state), state.catalog().volumes.get(name)?);
+    let mut zones: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for node in configuration.nodes.iter().map(|node| &node.name) {
+        let has_copy = volume.copies.contains_key(node) && !will_leave(state, name, node);
+        let is_possible = has_copy || state.catalog().has_pool_on(&volume.pool, node);
+        if let Some(zone) = zone_of(&configuration, node).filter(|_| is_possible) {
+            zones.entry(zone).or_default().extend(has_copy.then(|| node.clone()));
+        }
+    }
+    let (zone, nodes) = zones.iter().find(|(_, nodes)| nodes.len() > 1)?;
+    zones.values().any(Vec::is_empty).then(|| ((*zone).to_owned(), nodes.clone()))
+}
+
+/// Whether a node is offline, and could build a disk when it returns.
+pub(super) fn may_get_late_copy(edit: &Edit<'_>, node: &str) -> bool {
+    let is_node = edit.state.members.get(node).is_some_and(|member| member.kind == MemberKind::Node);
+    is_node && edit.has_safety_level() && !is_online(edit.state, node)
+}
+
+/// The free space in a pool of a node that can take a disk of `size` bytes, and run it. It is 0 for an offline node.
+fn free_space(
+    edit: &Edit<'_>,
+    configuration: &Configuration,
+    (pool, node): (&str, &str),
+    size: u64,
+    offers: &NodeOffers,
+) -> Result<u64, CatalogError> {
+    // A node is often put in standby before it is shut down, so that is no objection here.
+    if may_get_late_copy(edit, node) && !edit.state.leaving.contains(node) {
+        return check_pool_on(&edit.catalog, pool, node).map(|()| 0);
+    }
+    check_node(edit.state, node)?;
+    check_pool_on(&edit.catalog, pool, node)?;
+    check_schedulable(edit.state, configuration, node)?;
+    check_room(&edit.catalog, offers, (pool, node), size)
+}
+
+/// The best online node for the copy that is now on `old`, and the objections of the nodes that cannot take it.
+pub(super) fn best_replacement(
+    edit: &Edit<'_>,
+    name: &str,
+    volume: &Volume,
+    old: &str,
+    offers: &NodeOffers,
+) -> (Option<String>, Vec<CatalogError>) {
+    let candidates = Candidates::find(edit, volume, copy_pool(volume, Some(old)), None, offers);
+    let staying = volume.copies.keys().filter(|node| *node != old && !will_leave(edit.state, name, node));
+    let best = candidates.best(&staying.cloned().collect::<Vec<_>>());
+    (best.filter(|node| is_online(edit.state, node)), candidates.objections)
+}
+
+/// The nodes for the copies of a new volume. The online ones reach its minimum.
+pub(super) fn choose_nodes(
+    edit: &Edit<'_>,
+    request: &NewVolume,
+    volume: &Volume,
+    snapshot: Option<&Snapshot>,
+    offers: &NodeOffers,
+) -> Result<Vec<String>, CatalogError> {
+    let (name, copies, mut nodes) = (&request.name, copy_count(request)?, request.nodes.clone());
+    let candidates = Candidates::find(edit, volume, &volume.pool, snapshot, offers);
+    for node in &nodes {
+        free_space(edit, &candidates.configuration, (&volume.pool, node), volume.size, offers)?;
+    }
+    while nodes.len() < copies {
+        let best = candidates.best(&nodes);
+        nodes.push(best.ok_or_else(|| too_few_nodes(name, copies, nodes.len(), &candidates.objections))?);
+    }
+    let offline: Vec<&str> = nodes.iter().map(String::as_str).filter(|node| !is_online(edit.state, node)).collect();
+    let minimum = site_minimum(volume, copies, 0);
+    if copies - offline.len() >= minimum {
+        return Ok(nodes);
+    }
+    if request.nodes.is_empty() {
+        return Err(too_few_nodes(name, copies, copies - offline.len(), &candidates.objections));
+    }
+    let offline = offline.join(", ");
+    let message = format!("cannot create {name}: {minimum} of its nodes must be online, and these are not: {offline}");
+    Err(CatalogError::of(ErrorKind::Unavailable, message).next("node list"))
+}
+
+fn too_few_nodes(name: &str, copies: usize, found: usize, objections: &[CatalogError]) -> CatalogError {
+    let reasons = objections.iter().map(|it| it.message.as_str()).collect::<Vec<_>>().join("\n");
+    let message = match (copies, objections.is_empty()) {
+        (1, _) => format!("cannot create {name}: no node can take a copy\n{reasons}"),
+        (PAIR, true) => format!("cannot create {name}: a volume needs two nodes, and the cluster has only one"),
+        (PAIR, false) => format!("cannot create {name}: fewer than two nodes can take a copy\n{reasons}"),
+        (_, true) => format!("cannot create {name}: {copies} copies need {copies} nodes, and the cluster has {found}"),
+        (_, false) => format!("cannot create {name}: fewer than {copies} nodes can take a copy\n{reasons}"),
+    };
+    let next = objections.first().map_or_else(|| Some("cluster token".into()), |first| first.next.clone());
+    let kind = [ErrorKind::NoSpace, ErrorKind::Unavailable]
+        .into_iter()
+        .find(|kind| objections.iter().any(|it| it.kind() == *kind));
+    CatalogError { next, kind, ..CatalogError::new(message) }
+}
