@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::node::Node;
-use crate::cluster::catalog::{self, CatalogError, NodeOffer, NodeOffers, PoolKind, Volume};
+use crate::cluster::catalog::{self, CatalogError, NodeOffer, NodeOffers, Volume};
 use crate::cluster::state::{ClusterState, MemberKind};
 use crate::config::Resource;
 use crate::daemon::devices;
@@ -285,7 +285,7 @@ fn needed_directories(node: &Node) -> Vec<PathBuf> {
     needed.push(node.run_dir().to_owned());
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return needed };
     for (_, pool) in state.catalog().pools.iter().filter(|(name, _)| state.catalog().has_pool_on(name, node.name())) {
-        if let PoolKind::Directory { path } = &pool.kind {
+        if let Some(path) = pool.kind.directory() {
             needed.push(path.into());
         }
     }

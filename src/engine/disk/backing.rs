@@ -47,7 +47,7 @@ impl OpenStores {
         use ConfigurationRefusal as C;
         let data = open(&paths.data, direct, Claim::Whole, timeout)
             .map_err(|error| refusal(&error, C::CannotOpenDisk, C::DiskClaimed))?;
-        if pool_file::is_in_pool(&paths.data) {
+        if pool_file::is_preallocated(&paths.data) {
             data.keep_allocated();
         }
         let metadata = match &paths.metadata {

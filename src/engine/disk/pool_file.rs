@@ -9,14 +9,17 @@ pub(crate) const MARKER: &str = ".shimai-pool";
 /// The directory of the pool `default` in the state directory. It has no marker.
 pub(crate) const DEFAULT_DIRECTORY: &str = "pools/default";
 
+/// What stands between the volume's name and the id in a thin pool. A volume's name has no dot.
+pub(crate) const THIN_SEPARATOR: &str = ".thin-";
+
 /// The id in the name of a finished or partial disk.
 pub(crate) fn id_in_name(name: &str) -> Option<u64> {
     let (_, id) = name.strip_suffix(".partial").unwrap_or(name).strip_suffix(".img")?.rsplit_once('-')?;
     u64::from_str_radix(id, 16).ok().filter(|_| id.len() == 16)
 }
 
-/// Whether a pool has created this file, and has therefore reserved all its space.
-pub(super) fn is_in_pool(path: &Path) -> bool {
-    path.file_name().and_then(|name| id_in_name(name.to_str()?)).is_some()
+/// Whether a pool has created this file, and has reserved all its space.
+pub(super) fn is_preallocated(path: &Path) -> bool {
+    path.file_name().and_then(|name| id_in_name(name.to_str().filter(|name| !name.contains(THIN_SEPARATOR))?)).is_some()
         && path.parent().is_some_and(|pool| pool.ends_with(DEFAULT_DIRECTORY) || pool.join(MARKER).exists())
 }

@@ -1,6 +1,6 @@
-//! A pool of preallocated files in a directory.
+//! A pool of files in a directory. They are preallocated, or sparse in a thin pool.
 //!
-//! The free space excludes what the existing volumes can still consume: their holes, and the extents that they share
+//! The free space excludes what the preallocated volumes can still consume: their holes, and the extents that they share
 //! with snapshots. On Btrfs and on the file system of the cluster log it also excludes a reserve.
 
 use std::fs::{self, DirBuilder, File};
@@ -15,9 +15,12 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{AccessFlags, access, geteuid};
 
-use super::{Backend, Contents, MIB, PoolError, PoolStorage, check_room, copy, extended_bytes, failed, volume_label};
+use super::{
+    Backend, Contents, MIB, PoolError, PoolStorage, THIN_PERCENT_MAX, check_room, copy, extended_bytes, failed,
+    volume_label,
+};
 use crate::cluster::catalog::{DEFAULT_POOL, Disk, DiskId, PoolUsage};
-use crate::engine::pool_file::{DEFAULT_DIRECTORY, MARKER, id_in_name};
+use crate::engine::pool_file::{DEFAULT_DIRECTORY, MARKER, THIN_SEPARATOR, id_in_name};
 use crate::io::descriptor::Descriptor;
 use crate::io::file_system_kind::{self, FileSystemId};
 use crate::io::{clock, holes, reflink};
@@ -53,6 +56,7 @@ pub(super) struct DirectoryPool<'a> {
     pub(super) storage: &'a PoolStorage,
     pub(super) name: &'a str,
     pub(super) path: PathBuf,
+    pub(super) is_thin: bool,
 }
 
 impl DirectoryPool<'_> {
@@ -125,7 +129,8 @@ impl DirectoryPool<'_> {
         if self.name == DEFAULT_POOL || marker.try_exists().map_err(failed("read", &marker))? {
             return Ok(());
         }
-        Err(PoolError::NoMarker { marker, pool: self.name.to_owned(), path: self.path.clone() })
+        let arguments = format!("{}{}", self.path.display(), if self.is_thin { " --thin" } else { "" });
+        Err(PoolError::NoMarker { marker, pool: self.name.to_owned(), arguments })
     }
 
     pub(super) fn usage(&self) -> Result<PoolUsage, PoolError> {
@@ -139,17 +144,40 @@ impl DirectoryPool<'_> {
         (usage.total, usage.free) = (total, available.saturating_sub(promised));
         usage.used_percent =
             (100 - u128::from(usage.free.min(usage.total)) * 100 / u128::from(usage.total.max(1))) as u8;
-        usage.reads_zeroes = true;
+        (usage.reads_zeroes, usage.is_thin) = (true, self.is_thin);
+        if self.is_thin && usage.used_percent >= THIN_PERCENT_MAX {
+            usage.free = 0;
+        }
         Ok(usage)
+    }
+
+    /// Fails unless a disk can get `bytes` longer. A thin pool may be overcommitted until it is nearly full.
+    fn check_room(&self, bytes: u64) -> Result<PoolUsage, PoolError> {
+        let usage = self.usage()?;
+        if !self.is_thin {
+            check_room(self.name, usage.free, bytes)?;
+        } else if usage.used_percent >= THIN_PERCENT_MAX {
+            return Err(PoolError::ThinDirectoryFull { name: self.name.to_owned(), percent: usage.used_percent });
+        }
+        Ok(usage)
+    }
+
+    fn lengthen(&self, file: &File, start: u64, end: u64) -> io::Result<()> {
+        if self.is_thin { file.set_len(end) } else { allocate(file, start, end) }
+    }
+
+    /// Whether `path` is on the file system of the cluster log.
+    pub(super) fn is_beside_log(&self, path: &Path) -> bool {
+        let state_dir = &self.storage.state_dir;
+        FileSystemId::of(&state_dir.join("cluster")).or_else(|| FileSystemId::of(state_dir)) == FileSystemId::of(path)
     }
 
     /// The total and the available bytes of the file system of `path`, without the reserves.
     fn space(&self, path: &Path) -> io::Result<(u64, u64)> {
-        let (found, state_dir) = (statvfs(path)?, &self.storage.state_dir);
+        let found = statvfs(path)?;
         let total = found.blocks().saturating_mul(found.fragment_size());
         let available = found.blocks_available().saturating_mul(found.fragment_size());
-        let log = FileSystemId::of(&state_dir.join("cluster")).or_else(|| FileSystemId::of(state_dir));
-        let for_log = if log == FileSystemId::of(path) { reserve(total) } else { 0 };
+        let for_log = if self.is_beside_log(path) { reserve(total) } else { 0 };
         // Small writes split preallocated extents, and Btrfs takes the space for their records from the same supply.
         let for_metadata = if File::open(path).is_ok_and(file_system_kind::is_btrfs) { total / 20 } else { 0 };
         Ok((total.saturating_sub(for_log + for_metadata), available.saturating_sub(for_log + for_metadata)))
@@ -157,7 +185,7 @@ impl DirectoryPool<'_> {
 
     /// Allocates the holes of a volume's disk, which release 0.2.0 punched for trims and resyncs. It changes no data.
     pub(super) fn restore_reservation(&self, disk: &Disk) -> io::Result<()> {
-        if self.storage.snapshots.contains(&disk.id) {
+        if self.is_thin || self.storage.snapshots.contains(&disk.id) {
             return Ok(());
         }
         let path = self.file(disk);
@@ -189,11 +217,14 @@ impl DirectoryPool<'_> {
         Ok(())
     }
 
-    /// The space that the volumes of all pools on a file system can still consume.
+    /// The space that the volumes of all preallocated pools on a file system can still consume.
     fn promised_bytes(&self, file_system: Option<FileSystemId>, has_reflinks: bool) -> Result<u64, PoolError> {
         let mut promised = 0_u64;
         for name in self.storage.kinds.keys() {
-            let Ok(Backend::Directory(DirectoryPool { path, .. })) = self.storage.backend_of(name) else { continue };
+            let Ok(Backend::Directory(DirectoryPool { path, is_thin: false, .. })) = self.storage.backend_of(name)
+            else {
+                continue;
+            };
             if FileSystemId::of(&path) != file_system {
                 continue;
             }
@@ -208,7 +239,8 @@ impl DirectoryPool<'_> {
     }
 
     pub(super) fn file(&self, disk: &Disk) -> PathBuf {
-        self.path.join(format!("{}-{}.img", volume_label(disk, |it| it == '_'), disk.id))
+        let separator = if self.is_thin { THIN_SEPARATOR } else { "-" };
+        self.path.join(format!("{}{separator}{}.img", volume_label(disk, |it| it == '_'), disk.id))
     }
 
     fn partial_file(&self, disk: &Disk) -> PathBuf {
@@ -221,7 +253,7 @@ impl DirectoryPool<'_> {
         path.try_exists().map_err(failed("read", &path))
     }
 
-    /// Creates the partial file with all its space allocated and its contents in place.
+    /// Creates the partial file with its contents in place. Unless the pool is thin, all its space is allocated.
     pub(super) fn create_partial(
         &self,
         disk: &Disk,
@@ -243,15 +275,19 @@ impl DirectoryPool<'_> {
             }
         };
         let allocation = ALLOCATION.lock().unwrap_or_else(PoisonError::into_inner);
-        check_room(self.name, self.usage()?.free, bytes)?;
+        let free = self.check_room(bytes)?.free;
         let file = create_new(&path)?;
         file_system_kind::set_copy_on_write(&file, false).map_err(failed("create", &path))?;
         let is_cloned = source.is_some_and(|(source, bytes)| {
             File::open(source).and_then(|source| reflink::clone(&source, &file, bytes)).is_ok()
         });
-        allocate(&file, 0, bytes).map_err(failed("allocate", &path))?;
+        self.lengthen(&file, 0, bytes).map_err(failed("allocate", &path))?;
         drop(allocation);
         if let Some((source, bytes)) = source.filter(|_| !is_cloned) {
+            if self.is_thin {
+                let found = fs::metadata(source).map_err(failed("read", source))?;
+                check_room(self.name, free, if found.is_file() { bytes.min(found.blocks() * 512) } else { bytes })?;
+            }
             copy::copy(source, &path, bytes, true, progress)?;
         }
         Ok(path)
@@ -297,8 +333,8 @@ impl DirectoryPool<'_> {
         let current = file.metadata().map_err(failed("read", &path))?.len();
         if let Some(bytes) = extended_bytes(current, bytes) {
             let _allocation = ALLOCATION.lock().unwrap_or_else(PoisonError::into_inner);
-            check_room(self.name, self.usage()?.free, bytes - current)?;
-            allocate(&file, current, bytes).map_err(failed("allocate", &path))?;
+            self.check_room(bytes - current)?;
+            self.lengthen(&file, current, bytes).map_err(failed("allocate", &path))?;
         }
         file.sync_all().map_err(failed("write", &path))
     }

@@ -40,8 +40,8 @@ pub(in crate::daemon) enum PoolError {
     DirectoryNeedsRoot(PathBuf),
     #[error("{path} is already the directory of pool {other}")]
     DirectoryTaken { path: PathBuf, other: String },
-    #[error("{} is missing; mount the pool's file system, or set up a new one with `shimai pool create {} --dir {}`", .marker.display(), .pool, .path.display())]
-    NoMarker { marker: PathBuf, pool: String, path: PathBuf },
+    #[error("{} is missing; mount the pool's file system, or set up a new one with `shimai pool create {} --dir {}`", .marker.display(), .pool, .arguments)]
+    NoMarker { marker: PathBuf, pool: String, arguments: String },
     #[error("the path {0} is not valid UTF-8")]
     NotUtf8(PathBuf),
     #[error("cannot remove {path}: a resource or another program has locked it; stop that first")]
@@ -54,6 +54,8 @@ pub(in crate::daemon) enum PoolError {
     NotThinPool { name: String },
     #[error("the thin pool of {name} is {percent}% full; extend it with lvextend, or delete snapshots")]
     ThinPoolFull { name: String, percent: u8 },
+    #[error("the thin pool {name} is {percent}% full; make room on its file system, or delete snapshots")]
+    ThinDirectoryFull { name: String, percent: u8 },
     #[error("pool {} has no thin snapshots", .pool)]
     NoThinSnapshots { pool: String },
     #[error("{name} is not the logical volume that shimai created; remove or rename it by hand")]
@@ -82,7 +84,7 @@ impl PoolError {
             Self::NoManager | Self::Hung(_) | Self::NoMarker { .. } | Self::LvmTimedOut { .. } => {
                 ErrorKind::Unavailable
             }
-            Self::NoRoom { .. } | Self::ThinPoolFull { .. } => ErrorKind::NoSpace,
+            Self::NoRoom { .. } | Self::ThinDirectoryFull { .. } | Self::ThinPoolFull { .. } => ErrorKind::NoSpace,
             Self::Replicated(_) | Self::NoDirectory(_) | Self::DaemonDirectory { .. } | Self::NotThinPool { .. } => {
                 ErrorKind::Invalid
             }

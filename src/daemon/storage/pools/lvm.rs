@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::lvm_report::{self, LogicalVolume};
-use super::{Contents, MIB, PoolError, check_room, copy, extended_bytes, failed, volume_label};
+use super::{Contents, MIB, PoolError, THIN_PERCENT_MAX, check_room, copy, extended_bytes, failed, volume_label};
 use crate::cluster::catalog::{Disk, PoolUsage};
 use crate::io::process::{self, Command, Exit};
 use crate::metadata::METADATA_BLOCK_BYTES;
@@ -17,8 +17,6 @@ use crate::metadata::superblock::UnverifiedSuperblock;
 
 /// The timeout of one LVM command. It includes the wait for LVM's lock and for udev.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
-/// The used percentage of a thin pool from which it gets no new disks. A full thin pool fails the writes of all volumes.
-const THIN_PERCENT_MAX: u8 = 95;
 /// The number of bytes zeroed at the start of a new volume, so that no old file system is recognized there.
 const HEAD_BYTES: u64 = 4 * MIB;
 

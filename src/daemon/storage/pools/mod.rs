@@ -40,6 +40,9 @@ pub(in crate::daemon) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_
 
 const MIB: u64 = 1 << 20;
 
+/// The used percentage of a thin pool from which it gets no new disks. A full thin pool fails the writes of all volumes.
+const THIN_PERCENT_MAX: u8 = 95;
+
 /// The storage of one pool on this node. All methods block.
 #[derive(Clone, Debug)]
 pub(in crate::daemon) struct PoolStorage {
@@ -101,10 +104,11 @@ impl PoolStorage {
     }
 
     fn backend_of<'a>(&'a self, name: &'a str) -> Result<Backend<'a>, PoolError> {
-        let directory = |path| Ok(Backend::Directory(DirectoryPool { storage: self, name, path }));
+        let directory = |path, is_thin| Ok(Backend::Directory(DirectoryPool { storage: self, name, path, is_thin }));
         match self.kinds.get(name) {
-            Some(PoolKind::Default) => directory(directory::default_path(&self.state_dir)),
-            Some(PoolKind::Directory { path }) => directory(path.into()),
+            Some(PoolKind::Default) => directory(directory::default_path(&self.state_dir), false),
+            Some(PoolKind::Directory { path }) => directory(path.into(), false),
+            Some(PoolKind::ThinDirectory { path }) => directory(path.into(), true),
             Some(PoolKind::Lvm { group }) => Ok(Backend::Lvm(LvmPool { name, group, thin_pool: None })),
             Some(PoolKind::LvmThin { group, pool }) => Ok(Backend::Lvm(LvmPool { name, group, thin_pool: Some(pool) })),
             Some(_) => Err(PoolError::UnknownKind { name: name.to_owned() }),
@@ -118,6 +122,11 @@ impl PoolStorage {
             return Err(PoolError::OtherPool { path: disk.path.clone(), pool: self.name.clone() });
         }
         self.backend()
+    }
+
+    /// Whether the pool's disks are files.
+    pub(in crate::daemon) fn is_directory(&self) -> bool {
+        matches!(self.backend(), Ok(Backend::Directory(_)))
     }
 
     /// Prepares the pool for use on this node.

@@ -31,6 +31,8 @@ pub(in crate::daemon) enum Risk {
     SkipsZeroing {
         thin_pool: String,
     },
+    /// A thin directory can fill the file system of the cluster log.
+    ThinBesideLog,
 }
 
 impl Risk {
@@ -57,6 +59,13 @@ impl Risk {
                 format!(
                     "the disk of {volume} on {node} is a copy-on-write file on Btrfs, so overwriting it can fill pool \
                      {pool}; replace that disk"
+                ),
+            ),
+            Self::ThinBesideLog => (
+                "POOL-BESIDE-LOG",
+                format!(
+                    "the thin pool {pool} on {node} can fill the file system of the cluster log, which stops that node; \
+                     give the pool a file system of its own"
                 ),
             ),
             Self::SkipsZeroing { thin_pool } => (
@@ -91,6 +100,7 @@ impl PoolStorage {
             Ok(Backend::Directory(pool)) => {
                 risks
                     .extend(File::open(&pool.path).is_ok_and(file_system_kind::is_in_memory).then_some(Risk::InMemory));
+                risks.extend((pool.is_thin && pool.is_beside_log(&pool.path)).then_some(Risk::ThinBesideLog));
                 risks.extend(shared(&|disk| pool.file(disk).exists()));
                 for (_, disk) in local {
                     if File::open(pool.file(disk)).is_ok_and(file_system_kind::is_copy_on_write) {

@@ -280,3 +280,22 @@ fn activation_allocates_the_holes_of_a_volume_but_not_of_a_snapshot() {
     fixture.storage.activate(&disk).unwrap();
     assert!(allocated() >= 4 * MIB && fs::read(&disk.path).unwrap() == data);
 }
+
+#[test]
+fn thin_disk_takes_only_the_space_of_its_data_through_grow_activation_and_copy() {
+    let mut fixture = Fixture::new();
+    let path = fixture.path("").display().to_string();
+    fixture.storage.kinds.insert("files".into(), PoolKind::ThinDirectory { path });
+    let (first, storage) = (fixture.build(1, 7), &fixture.storage);
+    storage.extend(&first, 1 << 40).unwrap();
+    storage.activate(&first).unwrap();
+    let contents = Contents::CopyOf { disk: &first, bytes: 4 * MIB };
+    let copy = storage.build::<PoolError>(&disk(2), 8 * MIB, contents, &|_| true, &mut |_| Ok(())).unwrap();
+    for (path, bytes) in [(&first.path, 1 << 40), (&copy, 8 * MIB)] {
+        let found = fs::metadata(path).unwrap();
+        assert!(found.len() == bytes && found.blocks() * 512 < 2 * MIB, "{path}: {found:?}");
+    }
+    assert_eq!(fs::read(&copy).unwrap()[MIB as usize], 7);
+    assert!(storage.usage().is_ok_and(|usage| usage.is_thin && usage.free > 0));
+    assert!(storage.risks(&Catalog::default(), "a").contains(&risks::Risk::ThinBesideLog));
+}

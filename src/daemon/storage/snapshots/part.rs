@@ -170,10 +170,18 @@ impl PartTask {
         let pool = self.pool.clone();
         let usage = blocking(move || pool.usage()).await?;
         if !usage.has_fast_snapshots || self.origin.pool != self.disk.pool {
+            if usage.is_thin && self.pool.is_directory() {
+                // The pool reserves nothing for the copy, and must not be filled by it.
+                let (name, path) = (self.disk.pool.clone().unwrap_or_default(), self.origin.path.clone());
+                let needed = blocking(move || flush(Path::new(&path))).await?;
+                if usage.free < needed {
+                    return Err(SnapshotError::NoRoom { name, free: usage.free, needed });
+                }
+            }
             return self.copy(calls, copied, usage.reads_zeroes, false).await;
         }
         check_room_for_fast_snapshot(&self.origin, &usage).await?;
-        if usage.is_thin {
+        if !self.pool.is_directory() {
             self.wait_for_capture(calls).await?;
             let (pool, origin, disk) = (self.pool.clone(), self.origin.clone(), self.disk.clone());
             return blocking(move || pool.snapshot(&origin, &disk)).await;

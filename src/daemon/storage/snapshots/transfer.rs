@@ -55,7 +55,7 @@ pub(super) enum TransferError {
     Damaged(String),
     #[error("cannot read {path}: {source}")]
     Read { path: String, source: io::Error },
-    #[error("the thin pool is {0}% full; extend it with lvextend, or delete snapshots")]
+    #[error("the thin pool is {0}% full; extend it, or delete snapshots")]
     ThinPoolFull(u8),
     #[error(transparent)]
     Pool(#[from] PoolError),

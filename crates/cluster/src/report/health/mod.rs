@@ -241,7 +241,7 @@ pub fn of_pool(pool: &str, node: &str, usage: &PoolUsage) -> Option<HealthWarnin
             pool,
             format!("the thin pool is {percent}% full on {node}"),
             "a full thin pool fails the writes to all its volumes on that node",
-            "shimai pool list    (then extend the pool with lvextend, or delete snapshots)",
+            "shimai pool list    (then extend the pool, or delete snapshots)",
         )
     })
 }
