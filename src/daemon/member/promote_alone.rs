@@ -8,14 +8,17 @@
 use std::sync::Arc;
 
 use super::node::Node;
+use crate::cluster::catalog::OldData;
 use crate::cluster::state::ClusterState;
 use crate::config::Resource;
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::membership::cluster_error;
 use crate::daemon::host::membership::{MemberFile, alone_warning};
 use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::host::volume_files;
 use crate::daemon::member;
 use crate::daemon::resources::operate;
+use crate::daemon::storage::volumes;
 use crate::manager::Manager;
 use crate::model::state::DiskState;
 use crate::replica::event::Command;
@@ -27,7 +30,12 @@ fn check_disk_is_current(state: &ClusterState, node: &str, resource: &Resource) 
     let snapshots = catalog.volumes.get(name).into_iter().flat_map(|volume| volume.snapshots.values());
     let saved = snapshots.filter_map(|it| it.parts.get(node).map(|part| &part.disk).or_else(|| it.missing.get(node)));
     let discarded = catalog.tombstones.values().filter(|it| it.node == node).map(|it| &it.disk);
-    if saved.chain(discarded).any(|disk| disk.path == *path) {
+    let own = catalog.volumes.get(name).and_then(|volume| volume.copies.get(node));
+    if own.is_some_and(|copy| copy.disk.is_unbuilt()) {
+        return Err(cluster_error(format!("cannot promote {name}: this node has not built its disk yet")));
+    }
+    let replaced = own.filter(|copy| copy.backlog.old_data == Some(OldData::BeforeRollback)).map(|copy| &copy.disk);
+    if saved.chain(discarded).chain(replaced).any(|disk| disk.path == *path) {
         let message = format!(
             "cannot promote {name}: the cluster has rolled it back, or has replaced or removed its disk here, so {path} has old data; restore the quorum, or promote another node"
         );
@@ -74,6 +82,11 @@ pub(in crate::daemon) async fn promote(
         "promoted outside the cluster: the operator confirmed that these members are off: {}",
         lost.join(", ")
     );
+    if let Some(volume) = resolved.volumes.first().filter(|_| volume_files::definition_path(node, resource).is_some()) {
+        // The cluster may have rolled the volume back without this node, and would then delete the disk.
+        let marked = volumes::mark_promoted_alone(node.state_dir(), volume.minor);
+        marked.map_err(|source| RequestError::System { action: "record the promotion".into(), source })?;
+    }
     operate::bring_up(node, &config, resource, None, &out).await?;
     let running = node.require(resource)?;
     if !running.is_multi_copy() {

@@ -248,7 +248,8 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, devices::Fro
             format!("cannot mount a volume on {directory}: that would hide {hidden}, which shimaid on {name} needs");
         host.objection = Some(CatalogError::usage(message));
     }
-    host.objection = host.objection.or_else(|| port_objection(node, needs));
+    host.objection =
+        host.objection.or_else(|| port_objection(node, needs)).or_else(|| socket_objection(node, &needs.name));
     host.cannot_grow_ext4 = effective_capabilities() & EXT4_GROWTH_CAPABILITY == 0;
     host.has_files = needs.directory.as_ref().is_some_and(|it| has_files(Path::new(it)));
     let own = volume_files::defined_names(node);
@@ -267,6 +268,16 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, devices::Fro
         host.ports.extend(listening_ports(&fs::read_to_string(table).unwrap_or_default()));
     }
     host
+}
+
+/// Why this node could not have a unix socket for a volume.
+fn socket_objection(node: &Node, name: &str) -> Option<CatalogError> {
+    let (own, path) = (node.name(), node.nbd_socket(name));
+    std::os::unix::net::SocketAddr::from_pathname(&path).err()?;
+    let path = path.display();
+    Some(CatalogError::usage(format!(
+        "{path} on {own} is too long for a socket; choose a shorter name or run directory"
+    )))
 }
 
 /// Why this node could not listen for the peers of an existing volume.

@@ -1,6 +1,7 @@
 //! Copies the data of one disk into a new one, for pools that cannot share it.
 
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -46,6 +47,20 @@ pub(super) fn copy(
         }
     }
     writer.sync_data().map_err(failed("write", target))
+}
+
+/// Writes durable zeroes to a range of `target`.
+pub(super) fn zero(target: &Path, range: Range<u64>, progress: &dyn Fn(u64) -> bool) -> Result<(), PoolError> {
+    let writer = File::options().write(true).open(target).map_err(failed("open", target))?;
+    let zeroes = vec![0; UNFLUSHED_BYTES_MAX as usize];
+    for offset in range.clone().step_by(zeroes.len()) {
+        if !progress(offset) {
+            return Err(PoolError::CopyCancelled(target.to_owned()));
+        }
+        let piece = &zeroes[..UNFLUSHED_BYTES_MAX.min(range.end - offset) as usize];
+        writer.write_all_at(piece, offset).and_then(|()| writer.sync_data()).map_err(failed("write", target))?;
+    }
+    Ok(())
 }
 
 /// The first offset from `offset` on that is not in a hole, or `None` if only a hole follows.

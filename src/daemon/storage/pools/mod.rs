@@ -22,6 +22,9 @@ mod tests;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{Seek, SeekFrom};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use self::directory::DirectoryPool;
@@ -184,6 +187,29 @@ impl PoolStorage {
             });
         }
         Ok(on_backend!(&backend, pool => pool.finished_path(disk))?)
+    }
+
+    /// Makes the range after the `contents` of a partial disk read as zeroes, so that it is equal on all nodes.
+    pub(in crate::daemon) fn zero_rest(
+        &self,
+        partial: &Path,
+        contents: Contents<'_>,
+        rest: Range<u64>,
+        progress: &dyn Fn(u64) -> bool,
+    ) -> Result<(), PoolError> {
+        if rest.is_empty() || self.is_directory() {
+            return Ok(());
+        }
+        let end = match contents {
+            _ if !self.usage()?.reads_zeroes => rest.end,
+            // A thin snapshot has all of its source, with the metadata at the end.
+            Contents::CopyOf { disk, .. } => {
+                let source = Path::new(&disk.path);
+                File::open(source).and_then(|mut file| file.seek(SeekFrom::End(0))).map_err(failed("read", source))?
+            }
+            Contents::Blank | Contents::ForCloning(_) => return Ok(()),
+        };
+        copy::zero(partial, rest.start..end.min(rest.end), progress)
     }
 
     /// Takes an immediate snapshot of the disk `of`, and returns its path. The pool must have fast snapshots. Call

@@ -15,6 +15,7 @@ mod commands;
 mod coordinator;
 mod error;
 mod exports;
+mod fetch;
 mod part;
 mod reconciler;
 mod resync;
@@ -38,7 +39,9 @@ use crate::manager::consensus::MemberCall;
 
 pub(in crate::daemon) use self::commands::{create, perform};
 pub(in crate::daemon) use self::error::SnapshotError;
+pub(in crate::daemon) use self::fetch::Download;
 pub(in crate::daemon) use self::resync::{perform_resync_handler, resync_hook, resync_problem};
+pub(in crate::daemon) use self::transfer::TransferError;
 pub(in crate::daemon) use crate::manager::agents::thaw_leftovers;
 
 pub(in crate::daemon) const TOPIC: &str = "snapshot";

@@ -7,44 +7,36 @@
 //! Invariants: the disk gets its final name only after every chunk was written and read back. It is marked busy before the
 //! catalog is read, and until that thread ends, so a tombstone is either seen here or waits.
 
-use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
 
 use super::chunk::{Chunk, ChunkWriter, InitialContents};
+use super::fetch::Fetcher;
 use super::part::{BusyMark, DISK_UNIT_BYTES};
-use super::{Question, TOPIC, commit, lock, wait_for_state};
+use super::{commit, lock, wait_for_state};
 use crate::cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot};
 use crate::cluster::state::ClusterState;
 use crate::daemon::host::crash_point::crash_point;
 use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::{Contents, PoolError, PoolStorage};
 use crate::io::task::spawn_blocking;
-use crate::manager::consensus::{CallError, DataConnection, MemberCall};
-use crate::manager::{Manager, ROLLOUT};
-
-/// How long a node may take to read and send one chunk.
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How often each source is asked for a chunk, and the pause after a failure. A short outage must not restart a long transfer.
-const READ_ATTEMPTS: usize = 5;
-const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
+use crate::manager::Manager;
+use crate::manager::consensus::{CallError, MemberCall};
 
 /// The number of chunks that may wait for the disk. It covers one flush.
-const QUEUE_MAX: usize = 16;
+pub(super) const QUEUE_MAX: usize = 16;
 
 /// The usage of a thin pool at which a transfer fails. A full thin pool would fail the writes of all its volumes.
 const THIN_PERCENT_MAX: u8 = 90;
 
 /// Why a snapshot was not transferred.
 #[derive(Debug, Error)]
-pub(super) enum TransferError {
+pub(in crate::daemon) enum TransferError {
     #[error("the transfer was cancelled")]
     Cancelled,
     #[error("no node that has the snapshot is online")]
@@ -74,7 +66,7 @@ pub(super) fn serve(node: Arc<Node>, volume: String, disk: DiskId, offset: u64, 
 }
 
 /// Reads a chunk of a disk that the catalog lists as a ready part on this node. It blocks.
-fn read_part(node: &Node, volume: &str, disk: DiskId, offset: u64) -> Result<Chunk, TransferError> {
+pub(super) fn read_part(node: &Node, volume: &str, disk: DiskId, offset: u64) -> Result<Chunk, TransferError> {
     let state = node.try_manager().ok_or(TransferError::Cancelled)?.consensus().latest();
     let mut parts = snapshots_of(&state, volume).filter_map(|it| Some((it.parts.get(node.name())?, it.size)));
     let (part, size) = parts.find(|(part, _)| part.is_ready && part.disk.id == disk).ok_or(TransferError::NoPart)?;
@@ -85,7 +77,7 @@ fn read_part(node: &Node, volume: &str, disk: DiskId, offset: u64) -> Result<Chu
     Chunk::read(path, offset, size).map_err(|source| TransferError::Read { path: part.disk.path.clone(), source })
 }
 
-fn snapshots_of<'a>(state: &'a ClusterState, volume: &str) -> impl Iterator<Item = &'a Snapshot> + use<'a> {
+pub(super) fn snapshots_of<'a>(state: &'a ClusterState, volume: &str) -> impl Iterator<Item = &'a Snapshot> + use<'a> {
     state.catalog().volumes.get(volume).into_iter().flat_map(|volume| volume.snapshots.values())
 }
 
@@ -100,13 +92,6 @@ pub(super) struct Transfer<'a> {
     pub(super) volume: &'a str,
     /// The incoming disk.
     pub(super) disk: &'a Disk,
-}
-
-/// A part from which chunks can be read.
-struct Source {
-    node: String,
-    disk: DiskId,
-    connection: DataConnection,
 }
 
 impl Transfer<'_> {
@@ -144,31 +129,16 @@ impl Transfer<'_> {
         let manager = self.manager.upgrade().ok_or(TransferError::Cancelled)?;
         let state = manager.consensus().latest();
         let snapshot = self.snapshot_in(&state).ok_or(TransferError::Cancelled)?;
-        let sources = self.sources(&manager, &state, snapshot);
+        let fetcher = Fetcher { node: Arc::clone(self.node), volume: self.volume.to_owned() };
+        let sources = fetcher.sources(&manager, &state, snapshot);
         drop(manager);
         let (pool, base) = (pool_of(self.node, &state, self.disk)?, self.nearest_part(&state, snapshot));
         let target = Target { pool, disk: self.disk.clone(), size: snapshot.size, base, _busy: busy };
         let (queue, chunks) = mpsc::channel(QUEUE_MAX);
         let built = spawn_blocking(move || target.build(chunks));
-        let fetched = self.fetch(sources, snapshot.size, queue).await;
+        let fetched = fetcher.fetch(sources, snapshot.size, queue, &|percent| self.set_percent(percent)).await;
         // A disk that was finished before a crash needs no source.
         built.await?.map_err(|error| fetched.err().unwrap_or(error))
-    }
-
-    /// The online parts, best first: this node's own, then those of its site, with the Primary's last. A node that has lost
-    /// its copy comes after all others, because its pool may hang.
-    fn sources(&self, manager: &Manager, state: &ClusterState, snapshot: &Snapshot) -> VecDeque<Source> {
-        let (own, primary) = (self.node.name(), catalog::holder(state, self.volume));
-        let site = |node: &str| catalog::copy_set(state, self.volume).and_then(|set| set.site_of(node));
-        let online = snapshot.parts.iter().filter(|(node, _)| catalog::is_online(state, node));
-        let mut sources = Vec::from_iter(online.map(|(node, part)| Source {
-            node: node.clone(),
-            disk: part.disk.id,
-            connection: manager.consensus().data_connection(node),
-        }));
-        sources.sort_by_key(|it| (it.node != own, site(&it.node) != site(own), primary == Some(it.node.as_str())));
-        sources.sort_by_key(|it| catalog::has_lost_disk(state, self.volume, &it.node));
-        sources.into()
     }
 
     /// The part in the same pool that probably has the most blocks in common with `snapshot`.
@@ -177,49 +147,6 @@ impl Transfer<'_> {
         let parts = others.filter_map(|it| Some((it.at.0.abs_diff(snapshot.at.0), it.parts.get(self.node.name())?)));
         let usable = parts.filter(|(_, part)| part.is_ready && part.disk.pool == self.disk.pool);
         usable.min_by_key(|(distance, _)| *distance).map(|(_, part)| part.disk.clone())
-    }
-
-    /// Queues all chunks in order, unless the writer ends first. All parts are equal, so any source can continue for another.
-    async fn fetch(
-        &self,
-        mut sources: VecDeque<Source>,
-        size: u64,
-        queue: mpsc::Sender<Chunk>,
-    ) -> Result<(), TransferError> {
-        let (mut offset, mut failures) = (0, 0);
-        while offset < size && !queue.is_closed() {
-            let read = self.read(sources.front_mut().ok_or(TransferError::NoSource)?, offset, size).await;
-            match read {
-                Ok(chunk) => {
-                    (offset, failures) = (chunk.end(), 0);
-                    self.set_percent((u128::from(offset) * 100 / u128::from(size)) as u8);
-                    // The writer reports why it has ended.
-                    let _ = queue.send(chunk).await;
-                }
-                Err(error) if failures + 1 == READ_ATTEMPTS * sources.len() => return Err(error),
-                Err(_) => {
-                    failures += 1;
-                    sources.rotate_left(1);
-                    tokio::time::sleep(READ_RETRY_DELAY).await;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    async fn read(&self, source: &mut Source, offset: u64, size: u64) -> Result<Chunk, TransferError> {
-        let (volume, disk) = (self.volume.to_owned(), source.disk);
-        if source.node == self.node.name() {
-            let node = Arc::clone(self.node);
-            let read =
-                tokio::time::timeout(READ_TIMEOUT, spawn_blocking(move || read_part(&node, &volume, disk, offset)));
-            return read
-                .await
-                .map_err(|_| CallError::TimedOut { node: source.node.clone(), limit: READ_TIMEOUT })??;
-        }
-        let question = serde_json::to_string(&Question::Read { volume, disk, offset }).expect("it has no maps");
-        let reply = source.connection.call(ROLLOUT, [TOPIC, &question].join(" ").into_bytes(), READ_TIMEOUT).await?;
-        Chunk::decode(&reply, offset, size).ok_or_else(|| TransferError::Damaged(source.node.clone()))
     }
 }
 
@@ -245,7 +172,7 @@ impl Target {
         if !self.pool.exists(&self.disk)? {
             // Nothing is allocated before a source has replied.
             first = Some(chunks.blocking_recv().ok_or(TransferError::Cancelled)?);
-            usage = self.check_room()?;
+            usage = check_room(&self.pool)?;
         }
         let (contents, initial) = match &self.base {
             _ if !usage.reads_zeroes => (Contents::Blank, InitialContents::Undefined),
@@ -255,7 +182,8 @@ impl Target {
             _ => (Contents::Blank, InitialContents::Zeroes),
         };
         // Any other pool has allocated the whole disk.
-        let has_room = || if usage.is_thin { self.check_room().map(drop).map_err(io::Error::other) } else { Ok(()) };
+        let has_room =
+            || if usage.is_thin { check_room(&self.pool).map(drop).map_err(io::Error::other) } else { Ok(()) };
         let mut fill = |path: &Path| -> io::Result<()> {
             let (mut writer, mut offset) = (ChunkWriter::open(path, initial, &has_room)?, 0);
             while offset < self.size {
@@ -271,12 +199,13 @@ impl Target {
         let bytes = self.size.next_multiple_of(DISK_UNIT_BYTES);
         Ok(self.pool.build(&self.disk, bytes, contents, &|_| true, &mut prepare)?)
     }
+}
 
-    fn check_room(&self) -> Result<PoolUsage, TransferError> {
-        let usage = self.pool.usage()?;
-        if usage.is_thin && usage.used_percent >= THIN_PERCENT_MAX {
-            return Err(TransferError::ThinPoolFull(usage.used_percent));
-        }
-        Ok(usage)
+/// Measures a pool, and fails if it is thin and too full to receive more.
+pub(super) fn check_room(pool: &PoolStorage) -> Result<PoolUsage, TransferError> {
+    let usage = pool.usage()?;
+    if usage.is_thin && usage.used_percent >= THIN_PERCENT_MAX {
+        return Err(TransferError::ThinPoolFull(usage.used_percent));
     }
+    Ok(usage)
 }

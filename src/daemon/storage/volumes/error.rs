@@ -7,6 +7,7 @@ use super::file_system::ToolError;
 use crate::cluster::catalog::{CatalogError, Step};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::storage::pools::PoolError;
+use crate::daemon::storage::snapshots::TransferError;
 use crate::engine::offline::OfflineError;
 use crate::manager::consensus::ProposeError;
 
@@ -21,6 +22,14 @@ pub(super) enum VolumeError {
     Catalog(#[from] CatalogError),
     #[error(transparent)]
     Pool(#[from] PoolError),
+    #[error(transparent)]
+    Transfer(#[from] TransferError),
+    #[error("{path} has old data, which stays until a copy of {name} is online and in sync")]
+    OldDataKept { path: String, name: String },
+    #[error(
+        "{path} has old data, and was promoted outside the cluster; copy out what you need, and run `shimai volume replace-disk {name} {node}`"
+    )]
+    WrittenAlone { path: String, name: String, node: String },
     #[error(transparent)]
     Metadata(#[from] OfflineError),
     #[error(transparent)]

@@ -54,6 +54,25 @@ pub(super) fn clear_stopped(state_dir: &Path, name: &str) -> Result<(), VolumeEr
     remove(&marker).map_err(|error| VolumeError::Remove { path: marker, error })
 }
 
+/// The marker of a disk that was promoted outside the cluster. It is removed with the other records of that disk.
+fn alone_marker(state_dir: &Path, minor: u32) -> std::path::PathBuf {
+    state_dir.join(format!("drbd-minor-{minor}.alone"))
+}
+
+/// Records that a disk is about to get writes that the cluster does not know of.
+pub(in crate::daemon) fn mark_promoted_alone(state_dir: &Path, minor: u32) -> io::Result<()> {
+    files::replace(&alone_marker(state_dir, minor), &[])
+}
+
+pub(super) fn was_promoted_alone(state_dir: &Path, minor: u32) -> bool {
+    alone_marker(state_dir, minor).exists()
+}
+
+pub(super) fn clear_promoted_alone(state_dir: &Path, minor: u32) -> Result<(), VolumeError> {
+    let marker = alone_marker(state_dir, minor);
+    remove(&marker).map_err(|error| VolumeError::Remove { path: marker, error })
+}
+
 /// Withdraws the definition of a volume that has no copy on this node, if there is one.
 pub(super) fn uninstall(state_dir: &Path, node: &str, name: &str, catalog: &Catalog) -> Result<(), VolumeError> {
     let [definition, disk, kept] = ["res", "disk", "res.kept"].map(|extension| path(state_dir, name, extension));

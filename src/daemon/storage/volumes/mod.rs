@@ -8,6 +8,7 @@
 //! Every step can be repeated, so the daemon can be killed anywhere. Not here: which step is due (`cluster::catalog`),
 //! and the commands (`storage_commands`).
 
+mod backlog;
 pub(in crate::daemon) mod definition;
 mod error;
 mod file_system;
@@ -16,7 +17,7 @@ mod reconciler;
 mod start;
 mod steps;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use self::error::VolumeError;
@@ -25,6 +26,7 @@ use crate::cluster::catalog::DiskId;
 use crate::daemon::resources::resource_locks::ResourceLocks;
 use crate::io::task::spawn_blocking;
 
+pub(in crate::daemon) use files::mark_promoted_alone;
 pub(in crate::daemon) use reconciler::run;
 pub(in crate::daemon) use start::before_start;
 
@@ -35,6 +37,8 @@ pub(in crate::daemon) struct LocalVolumes {
     build_percents: Mutex<BTreeMap<String, u8>>,
     /// The disk with which each volume was last started. `None` if the catalog did not allow that start.
     last_starts: Mutex<BTreeMap<String, Option<DiskId>>>,
+    /// The volumes that had an unprepared host when this node last looked.
+    awaiting_hosts: Mutex<BTreeSet<String>>,
     /// Serializes the work on each disk. That work blocks, so it can outlive the manager that began it.
     disk_locks: ResourceLocks,
     /// The removals that have begun, and whose result has not been collected.

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::steps::{self, Unfinished};
-use super::{VolumeError, file_system, lock, start};
+use super::{VolumeError, backlog, file_system, lock, start};
 use crate::cluster::catalog::{self, Step, StepResult};
 use crate::cluster::history::Report;
 use crate::cluster::state::{ClusterState, Entry};
@@ -145,6 +145,7 @@ impl VolumeTask {
         let mut unfinished = start::update_definition(node, name).await.err();
         unfinished = unfinished.or(file_system::detach_format_device(node.run_dir(), name).await.err());
         unfinished = unfinished.or(self.clear_obsolete_failure(&state).await.err());
+        unfinished = unfinished.or(backlog::reconnect_prepared_hosts(self, &state).await.err());
         let mut unfinished = unfinished.map(Unfinished::Failed);
         for step in catalog::due_steps(&state, node.name(), name) {
             match self.run_step(&state, &step).await {

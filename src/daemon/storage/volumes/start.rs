@@ -98,6 +98,11 @@ async fn write_definition(node: &Node, state: &Arc<ClusterState>, name: &str) ->
         let volume = state.catalog().volumes.get(&name);
         match volume.and_then(|volume| Some((volume, volume.host(&own_name)?))) {
             Some((volume, copy)) => {
+                // The in-sync set can still list the daemon that ran before the promotion.
+                let counted = state.grants.record(&name).and_then(|record| record.counted.get(&own_name).copied());
+                if counted.is_some() && counted == state.start_of(&own_name) {
+                    files::clear_promoted_alone(&state_dir, copy.minor)?;
+                }
                 let text = definition::render(&state, &name, volume);
                 files::install(&state_dir, &name, copy, &text)
             }

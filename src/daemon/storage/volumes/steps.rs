@@ -10,8 +10,8 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::reconciler::VolumeTask;
-use super::{VolumeError, blocking, file_system, files, lock};
-use crate::cluster::catalog::{Disk, Source, Step, StepResult, StoppedDisk, Volume};
+use super::{VolumeError, backlog, blocking, file_system, files, lock};
+use crate::cluster::catalog::{self, Disk, Source, Step, StepResult, StoppedDisk, Volume};
 use crate::cluster::state::ClusterState;
 use crate::control::Verb;
 use crate::control::status::PeerStatus;
@@ -70,6 +70,9 @@ pub(super) fn label(step: &Step) -> &'static str {
         Step::Resize { .. } => "resize",
         Step::Format { .. } => "format",
         Step::GrowFileSystem { .. } => "grow-file-system",
+        Step::PrepareHost { .. } => "prepare-host",
+        Step::DiscardOldDisk { .. } => "discard-old-disk",
+        Step::InvalidateCopy { .. } => "invalidate-copy",
         _ => "unknown-step",
     }
 }
@@ -105,6 +108,9 @@ pub(super) async fn perform(
                 return Ok(StepResult::DiskMissing);
             }
         }
+        Step::PrepareHost { disk, size } => return backlog::prepare(task, state, disk, size).await,
+        Step::DiscardOldDisk { disk } => backlog::release_old_disk(task, state, disk).await?,
+        Step::InvalidateCopy { disk } => backlog::invalidate(task, state, disk).await?,
         Step::RemoveDisk { disk } => remove(task, state, disk).await?,
         Step::ConfirmStopped { .. } => {
             confirm_stopped(&task.node, state, &task.name).await?;
@@ -121,7 +127,7 @@ pub(super) async fn perform(
 }
 
 /// Runs blocking work on a disk that shimai has created, with its pool.
-async fn in_pool<T: Send + 'static>(
+pub(super) async fn in_pool<T: Send + 'static>(
     node: &Node,
     state: &Arc<ClusterState>,
     disk: Disk,
@@ -138,7 +144,11 @@ async fn in_pool<T: Send + 'static>(
 }
 
 /// Fails if the pool of a disk does not complete a write. A step that blocked on it would keep the volume busy.
-async fn require_responsive_pool(node: &Arc<Node>, state: &ClusterState, disk: &Disk) -> Result<(), HungPool> {
+pub(super) async fn require_responsive_pool(
+    node: &Arc<Node>,
+    state: &ClusterState,
+    disk: &Disk,
+) -> Result<(), HungPool> {
     let pool = disk.pool.clone().unwrap_or_default();
     // The step reports an unknown pool.
     let Ok(storage) = PoolStorage::open(node.state_dir(), state.catalog(), &pool) else { return Ok(()) };
@@ -155,6 +165,17 @@ struct NewContents {
     generation: u64,
 }
 
+/// Builds a disk that a resync will fill.
+pub(super) async fn build_empty(
+    task: &VolumeTask,
+    state: &Arc<ClusterState>,
+    disk: Disk,
+    size: u64,
+) -> Result<String, VolumeError> {
+    // Nothing is copied, so there is no operation whose end would cancel that.
+    build(task, state, disk, NewContents { operation: 0, source: Source::Peer, size, generation: 0 }).await
+}
+
 async fn build(
     task: &VolumeTask,
     state: &Arc<ClusterState>,
@@ -165,9 +186,14 @@ async fn build(
     let (node, name, states) = (Arc::clone(&task.node), task.name.clone(), task.manager()?.consensus().state());
     let is_multi_copy = state.catalog().volumes.get(&name).is_some_and(Volume::will_be_multi_copy);
     let slots = if is_multi_copy { MULTI_COPY_SLOTS } else { 1 };
+    let mut download = match &source {
+        Source::RemoteSnapshot { disk, .. } => Some(snapshots::Download::start(&node, &*task.manager()?, state, disk)?),
+        _ => None,
+    };
     in_pool(&task.node, state, disk, move |pool, disk| {
         let (contents, total) = match &source {
             Source::Snapshot { disk, bytes } => (Contents::CopyOf { disk, bytes: *bytes }, *bytes),
+            Source::RemoteSnapshot { bytes, .. } => (Contents::Blank, *bytes),
             _ => (Contents::Blank, size),
         };
         let progress = |copied: u64| {
@@ -179,13 +205,17 @@ async fn build(
         };
         // A disk without a generation is Inconsistent, so a resync fills it.
         let generation = (source != Source::Peer).then_some(generation);
-        let mut write_metadata = |path: &Path| -> Result<(), VolumeError> {
+        let mut prepare = |path: &Path| -> Result<(), VolumeError> {
             crash_point("build:allocated");
+            if let Some(download) = download.take() {
+                download.write_to(pool, path, &progress)?;
+            }
+            pool.zero_rest(path, contents, total..size, &progress)?;
             create_initial_md(path, size, generation, slots)?;
             crash_point("build:prepared");
             Ok(())
         };
-        let built = pool.build(disk, disk_bytes(size), contents, &progress, &mut write_metadata);
+        let built = pool.build(disk, disk_bytes(size), contents, &progress, &mut prepare);
         lock(&node.volumes.build_percents).remove(&name);
         built
     })
@@ -251,7 +281,7 @@ async fn remove(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Res
 
 /// Succeeds once the scheduler has stopped the resource. The lock excludes a start that is in progress, and
 /// `before_start` refuses any later one.
-async fn confirm_stopped(node: &Node, state: &ClusterState, name: &str) -> Result<(), Unfinished> {
+pub(super) async fn confirm_stopped(node: &Node, state: &ClusterState, name: &str) -> Result<(), Unfinished> {
     let _guard = node.resource_locks.acquire(name, Verb::Down, &ReplySink::discarding()).await;
     if node.find(name).is_some() {
         return Err(Unfinished::Waiting);
@@ -295,17 +325,24 @@ pub(super) async fn serving(node: &Node, name: &str) -> Result<(Arc<RunningResou
 }
 
 async fn resize(node: &Node, state: &ClusterState, name: &str, size: u64) -> Result<(), Unfinished> {
-    let has_copy = |peer: &str| state.catalog().volumes.get(name).is_some_and(|it| it.copies.contains_key(peer));
+    let volume = state.catalog().volume(name)?;
+    // Such a copy has room for the new size when it connects again.
+    let is_left_out = |node: &str| {
+        let is_lost = !catalog::is_online(state, node) && !catalog::is_in_sync(state, name, node);
+        volume.is_unprepared(node) || is_lost && state.required_level() >= catalog::SAFETY_LEVEL
+    };
+    let takes_part = |node: &str| volume.copies.contains_key(node) && !is_left_out(node);
     let (running, bytes) = serving(node, name).await?;
     if bytes < size {
         let peers = running.status().await?.peers;
-        let is_awaited = |peer: &&PeerStatus| peer.connection < ConnectionState::Connected && has_copy(&peer.name);
+        let is_awaited = |peer: &&PeerStatus| peer.connection < ConnectionState::Connected && takes_part(&peer.name);
         if let Some(peer) = peers.iter().find(is_awaited) {
             return Err(VolumeError::CopyDisconnected { name: name.to_owned(), peer: peer.name.clone() }.into());
         }
         // Each copy zeroes the added range. A pair with a node of release 0.2.0 resyncs it instead.
         let sectors = Some(size / SECTOR_BYTES);
-        let resize = Command::Resize { volume: 0, sectors, assume_peer_has_space: false, assume_clean: false };
+        let assume_peer_has_space = volume.copies.keys().any(|node| is_left_out(node));
+        let resize = Command::Resize { volume: 0, sectors, assume_peer_has_space, assume_clean: false };
         running.command(resize).await.map_err(|error| VolumeError::Resize { name: name.to_owned(), error })?;
     }
     if let Some(warning) = local_devices::grow(node.run_dir(), &running, 0).await {

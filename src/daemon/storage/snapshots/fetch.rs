@@ -1,0 +1,157 @@
+//! Reads a snapshot from the nodes that have a part, for a transfer or for a clone on another node.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::chunk::{Chunk, ChunkWriter, InitialContents};
+use super::transfer::{QUEUE_MAX, TransferError, check_room, read_part, snapshots_of};
+use super::{Question, TOPIC};
+use crate::cluster::catalog::{self, Disk, DiskId, Snapshot};
+use crate::cluster::state::ClusterState;
+use crate::daemon::storage::node::Node;
+use crate::daemon::storage::pools::{PoolError, PoolStorage};
+use crate::io::task::{spawn, spawn_blocking};
+use crate::manager::consensus::{CallError, DataConnection};
+use crate::manager::{Manager, ROLLOUT};
+
+/// How long a node may take to read and send one chunk.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often each source is asked for a chunk, and the pause after a failure. A short outage must not restart a long transfer.
+const READ_ATTEMPTS: usize = 5;
+const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// A part from which chunks can be read.
+pub(super) struct Source {
+    node: String,
+    disk: DiskId,
+    connection: DataConnection,
+}
+
+/// Reads the snapshots of one volume.
+pub(super) struct Fetcher {
+    pub(super) node: Arc<Node>,
+    pub(super) volume: String,
+}
+
+impl Fetcher {
+    /// The online parts, best first: this node's own, then those of its site, with the Primary's last. A node that has lost
+    /// its copy comes after all others, because its pool may hang.
+    pub(super) fn sources(&self, manager: &Manager, state: &ClusterState, snapshot: &Snapshot) -> VecDeque<Source> {
+        let (own, primary) = (self.node.name(), catalog::holder(state, &self.volume));
+        let site = |node: &str| catalog::copy_set(state, &self.volume).and_then(|set| set.site_of(node));
+        let online = snapshot.parts.iter().filter(|(node, _)| catalog::is_online(state, node));
+        let mut sources = Vec::from_iter(online.map(|(node, part)| Source {
+            node: node.clone(),
+            disk: part.disk.id,
+            connection: manager.consensus().data_connection(node),
+        }));
+        sources.sort_by_key(|it| (it.node != own, site(&it.node) != site(own), primary == Some(it.node.as_str())));
+        sources.sort_by_key(|it| catalog::has_lost_disk(state, &self.volume, &it.node));
+        sources.into()
+    }
+
+    /// Queues all chunks in order, unless the writer ends first. All parts are equal, so any source can continue for another.
+    pub(super) async fn fetch(
+        &self,
+        mut sources: VecDeque<Source>,
+        size: u64,
+        queue: mpsc::Sender<Chunk>,
+        set_percent: &(dyn Fn(u8) + Sync),
+    ) -> Result<(), TransferError> {
+        let (mut offset, mut failures) = (0, 0);
+        while offset < size && !queue.is_closed() {
+            let read = self.read(sources.front_mut().ok_or(TransferError::NoSource)?, offset, size).await;
+            match read {
+                Ok(chunk) => {
+                    (offset, failures) = (chunk.end(), 0);
+                    set_percent((u128::from(offset) * 100 / u128::from(size)) as u8);
+                    // The writer reports why it has ended.
+                    let _ = queue.send(chunk).await;
+                }
+                Err(error) if failures + 1 == READ_ATTEMPTS * sources.len() => return Err(error),
+                Err(_) => {
+                    failures += 1;
+                    sources.rotate_left(1);
+                    tokio::time::sleep(READ_RETRY_DELAY).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&self, source: &mut Source, offset: u64, size: u64) -> Result<Chunk, TransferError> {
+        let (volume, disk) = (self.volume.clone(), source.disk);
+        if source.node == self.node.name() {
+            let node = Arc::clone(&self.node);
+            let read =
+                tokio::time::timeout(READ_TIMEOUT, spawn_blocking(move || read_part(&node, &volume, disk, offset)));
+            return read
+                .await
+                .map_err(|_| CallError::TimedOut { node: source.node.clone(), limit: READ_TIMEOUT })??;
+        }
+        let question = serde_json::to_string(&Question::Read { volume, disk, offset }).expect("it has no maps");
+        let reply = source.connection.call(ROLLOUT, [TOPIC, &question].join(" ").into_bytes(), READ_TIMEOUT).await?;
+        Chunk::decode(&reply, offset, size).ok_or_else(|| TransferError::Damaged(source.node.clone()))
+    }
+}
+
+/// A snapshot that arrives from other nodes, for the disk of a clone. Dropping it ends the reading.
+pub(in crate::daemon) struct Download {
+    size: u64,
+    chunks: mpsc::Receiver<Chunk>,
+    failure: oneshot::Receiver<TransferError>,
+}
+
+impl Download {
+    /// Starts reading the snapshot to which `part` belongs.
+    pub(in crate::daemon) fn start(
+        node: &Arc<Node>,
+        manager: &Manager,
+        state: &ClusterState,
+        part: &Disk,
+    ) -> Result<Self, TransferError> {
+        let has_part = |snapshot: &&Snapshot| snapshot.disks().any(|(_, disk)| disk.id == part.id);
+        let snapshot = snapshots_of(state, &part.volume).find(has_part).ok_or(TransferError::NoSource)?;
+        let fetcher = Fetcher { node: Arc::clone(node), volume: part.volume.clone() };
+        let (sources, size) = (fetcher.sources(manager, state, snapshot), snapshot.size);
+        let ((queue, chunks), (report, failure)) = (mpsc::channel(QUEUE_MAX), oneshot::channel());
+        spawn(async move {
+            if let Err(error) = fetcher.fetch(sources, size, queue, &|_| {}).await {
+                // A writer that has ended has an error of its own.
+                let _ = report.send(error);
+            }
+        });
+        Ok(Self { size, chunks, failure })
+    }
+
+    /// Writes the snapshot to a blank disk of `pool`, and reads it back. `progress` cancels by returning false. It blocks.
+    pub(in crate::daemon) fn write_to(
+        mut self,
+        pool: &PoolStorage,
+        path: &Path,
+        progress: &dyn Fn(u64) -> bool,
+    ) -> Result<(), TransferError> {
+        let usage = check_room(pool)?;
+        let initial = if usage.reads_zeroes { InitialContents::Zeroes } else { InitialContents::Undefined };
+        let has_room = || if usage.is_thin { check_room(pool).map(drop).map_err(io::Error::other) } else { Ok(()) };
+        let failed = |source| PoolError::Io { action: "write", path: path.to_owned(), source };
+        let (mut writer, mut offset) = (ChunkWriter::open(path, initial, &has_room).map_err(failed)?, 0);
+        while offset < self.size {
+            let Some(chunk) = self.chunks.blocking_recv() else {
+                return Err(self.failure.blocking_recv().unwrap_or(TransferError::Cancelled));
+            };
+            if !progress(offset) {
+                return Err(TransferError::Cancelled);
+            }
+            writer.write(&chunk).map_err(failed)?;
+            offset = chunk.end();
+        }
+        Ok(writer.flush().map_err(failed)?)
+    }
+}
