@@ -4,10 +4,11 @@
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
-use crate::control::Request;
+use crate::control::{Request, Verb};
 
 const FORCE: &str = "added-force";
 const FULL: &str = "added-full";
+const JSON: &str = "added-json";
 const KEEP: &str = "added-keep";
 const WAIT: &str = "added-wait";
 
@@ -48,6 +49,11 @@ pub(super) fn full_status() -> Arg {
     Arg::new(FULL).long("full").action(ArgAction::SetTrue).help(help)
 }
 
+/// Defines the `--json` option of `why`, `lint`, `top` and `simulate`.
+pub(super) fn json() -> Arg {
+    Arg::new(JSON).long("json").action(ArgAction::SetTrue).help("Print the result or the error as one JSON object")
+}
+
 /// Defines the `--keep` option of `backup`.
 pub(super) fn keep_backups() -> Arg {
     let help = "Keep at least the newest N backups: start a new chain after N, and delete older chains";
@@ -60,6 +66,7 @@ pub(super) struct AddedOptions {
     pub(super) force: bool,
     wait: bool,
     pub(super) full: bool,
+    pub(super) json: bool,
     pub(super) keep_backups: Option<u32>,
 }
 
@@ -67,6 +74,10 @@ impl AddedOptions {
     pub(super) fn apply_to(&self, request: &mut Request) {
         request.options.force |= self.force;
         request.options.full |= self.full;
+        match request.verb {
+            Verb::Cluster => request.options.words.extend(self.json.then(|| super::json::OPTION.to_owned())),
+            _ => request.options.json |= self.json,
+        }
         request.options.words.extend(self.wait.then(|| "wait".to_owned()));
     }
 }
@@ -76,7 +87,7 @@ impl FromArgMatches for AddedOptions {
         let commands = || std::iter::successors(matches.subcommand(), |(_, outer)| outer.subcommand());
         let is_set = |id| commands().any(|(_, it)| matches!(it.try_get_one(id), Ok(Some(&true))));
         let keep_backups = matches.subcommand().and_then(|(_, it)| it.try_get_one::<u32>(KEEP).ok()?.copied());
-        Ok(Self { force: is_set(FORCE), wait: is_set(WAIT), full: is_set(FULL), keep_backups })
+        Ok(Self { force: is_set(FORCE), wait: is_set(WAIT), full: is_set(FULL), json: is_set(JSON), keep_backups })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

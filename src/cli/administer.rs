@@ -48,6 +48,9 @@ pub fn run_admin_command(arguments: &Arguments, mut request: Request) -> anyhow:
     let subject = request.resource.clone().unwrap_or_else(|| everything.into());
     let socket = arguments.common.socket();
     let mut reply = send_request(&socket, request.clone(), deadline)?;
+    if super::json::is_requested(arguments) {
+        return super::json::print_reply(reply, &subject).map(Some);
+    }
     let mut is_down = false;
     let replies: Box<dyn Iterator<Item = Result<Response, ClientError>>> = match &arguments.command {
         Command::Events(Events { poll: true, .. }) => Box::new(poll_responses(socket, request, reply)),

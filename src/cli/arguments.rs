@@ -169,12 +169,14 @@ pub enum Command {
     #[command(name = "events2", visible_alias = "events")]
     Events(Events),
     /// Explain the state of a resource or service, and what to do next
+    #[command(arg = added_options::json())]
     Why(OptionalTarget),
     /// Print the parsed configuration
     Dump(OptionalTarget),
     /// Print the parsed configuration as XML, like drbdadm
     DumpXml(OptionalTarget),
     /// Check the configuration for mistakes and risky settings
+    #[command(arg = added_options::json())]
     Lint(Lint),
     /// Print a sample configuration with every option and its default
     SampleConfig,
@@ -230,7 +232,7 @@ pub enum Command {
     /// Measure the throughput and latency of a volume
     Bench(Bench),
     /// Predict the effect of a failure, or compute a plan for a Pacemaker CIB
-    #[command(long_about = SIMULATE_HELP)]
+    #[command(long_about = SIMULATE_HELP, arg = added_options::json())]
     Simulate(Simulate),
     /// What the cluster manager does
     #[command(flatten)]

@@ -6,9 +6,10 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 
-use super::administer::{print_failure, run_admin_command};
+use super::administer::run_admin_command;
 use super::arguments::{Arguments, Common};
 use super::client::{manager_request, run_manager_command};
+use super::json;
 use crate::cluster::commands;
 use crate::cluster::commands::{AdminOperation, ParsedCommand};
 use crate::cluster::configuration::Configuration;
@@ -17,22 +18,27 @@ use crate::io::files;
 
 /// Runs the command and returns its exit code if it saves or loads a file. Otherwise returns `None`.
 pub(super) fn perform(arguments: &Arguments, command_line: &[String]) -> anyhow::Result<Option<u8>> {
-    match commands::read(&Configuration::default(), command_line) {
+    let command: Vec<String> = command_line.iter().filter(|it| *it != json::OPTION).cloned().collect();
+    match commands::read(&Configuration::default(), &command) {
         Ok(ParsedCommand::Wish(AdminOperation::Save { file, is_xml })) => {
-            save(&arguments.common, &file, is_xml).map(Some)
+            save(&arguments.common, &file, is_xml, json::is_requested(arguments)).map(Some)
         }
         Ok(ParsedCommand::Wish(AdminOperation::Load { file, text: None, .. })) => load(arguments, command_line, &file),
         _ => Ok(None),
     }
 }
 
-fn save(common: &Common, file: &str, is_xml: bool) -> anyhow::Result<u8> {
+fn save(common: &Common, file: &str, is_xml: bool, is_json: bool) -> anyhow::Result<u8> {
     let show_command = ["config", "show", "--secrets"].into_iter().chain(is_xml.then_some("--xml"));
     let text = match run_manager_command(&common.socket(), show_command, common.deadline(false))? {
         Ok(text) => text,
-        Err(failure) => return Ok(print_failure(&mut std::io::stderr(), "shimai", failure)),
+        Err(failure) => return Ok(json::report_failure(failure, is_json)),
     };
     files::replace_privately(Path::new(file), text.as_bytes()).with_context(|| format!("cannot write {file}"))?;
+    if is_json {
+        json::print(&serde_json::json!({ "changed": false, "file": file }));
+        return Ok(0);
+    }
     tell!("the configuration was saved to {file}; restore it with `shimai config load {file} --replace`");
     Ok(0)
 }

@@ -7,18 +7,16 @@ use std::path::Path;
 use anyhow::Context;
 
 use super::arguments::{Common, Target};
-use super::client::{ClientError, run_manager_command};
 use crate::config::{
     Config, ConfigError, Files, MemoryFiles, ResolveError, Resource, SupportedLimits, Unreadable, default_file,
-    lint_foreign,
 };
 use crate::io::{files, interfaces};
 use crate::wire::auth::Hash;
 
 /// Exit code: an unknown resource.
-const EXIT_USAGE: u8 = 1;
+pub(super) const EXIT_USAGE: u8 = 1;
 /// Exit code: the configuration is invalid.
-const EXIT_CONFIGURATION: u8 = 10;
+pub(super) const EXIT_CONFIGURATION: u8 = 10;
 /// Exit code: the configuration file cannot be read, or no daemon is running.
 const EXIT_EXECUTION: u8 = 20;
 
@@ -160,7 +158,7 @@ fn exit_code_for(error: &ResolveError) -> u8 {
 }
 
 /// Refuses a volume as the target of a command that applies only to whole resources.
-fn refuse_volume_target(target: &Target, verb: &str) -> Result<(), u8> {
+pub(super) fn refuse_volume_target(target: &Target, verb: &str) -> Result<(), u8> {
     let (Some(name), Some(volume)) = (&target.resource, target.volume) else { return Ok(()) };
     remark!("{verb} applies to whole resources; name {name} without /{volume}");
     Err(EXIT_USAGE)
@@ -245,75 +243,12 @@ fn resource_section(text: &str, name: &str) -> String {
     lines.join("\n").trim_end().to_owned() + "\n"
 }
 
-/// Runs `lint`: prints the findings to standard output, and fails if the configuration has errors.
-pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
-    if let Err(exit) = refuse_volume_target(target, "lint") {
-        return Ok(exit);
-    }
-    if target.resource.is_none() {
-        lint_cluster(common);
-    }
-    let daemon = super::client::daemon_info(&common.socket());
-    daemon.warnings.iter().for_each(|warning| tell!("{warning}"));
-    let node = node(common)?;
-    let volumes = volume_configs(common, target.resource.as_deref());
-    for volume in &volumes {
-        volume.lint(None, &supported_limits()).iter().for_each(|lint| tell!("{lint}"));
-        let own = volume.resources().iter().filter_map(|resource| volume.resolve(&resource.name, &node).ok());
-        own.flat_map(|resource| resource.link_warnings()).for_each(|warning| tell!("{warning}"));
-    }
-    // The cluster's definition of a volume takes precedence over the files.
-    if target.resource.is_some() && !volumes.is_empty() {
-        return Ok(0);
-    }
-    let config = match load(common) {
-        Ok(config) => config,
-        Err(exit) => return Ok(exit),
-    };
-    if let Some(name) = target.resource.as_ref().filter(|name| config.lookup(name).is_none()) {
-        remark!("there is no resource {name} in {}", config.main_file());
-        return Ok(EXIT_USAGE);
-    }
-    for lint in config.lint(target.resource.as_deref(), &supported_limits()) {
-        tell!("{lint}");
-    }
-    // The findings printed above already include this node's resolution errors.
-    let is_fault = |name: &str| config.resolve(name, &node).is_err_and(|error| error.is_fault());
-    let names = config.resources().iter().map(|resource| resource.name.as_str());
-    let mut names = names.filter(|name| target.resource.as_deref().is_none_or(|only| only == *name));
-    for warning in names.clone().filter_map(|name| config.resolve(name, &node).ok()).flat_map(|it| it.link_warnings()) {
-        // Without a daemon no link is open, and standard output has only the remarks about lines of the files.
-        if daemon.version.is_empty() { remark!("{warning}") } else { tell!("{warning}") }
-    }
-    let has_fault = names.any(is_fault);
-    Ok(if has_fault { EXIT_CONFIGURATION } else { 0 })
-}
-
 /// Returns the peer limit and the hash algorithms that this version supports.
 pub(super) fn supported_limits() -> SupportedLimits {
     SupportedLimits {
         peers_max: crate::config::MULTI_COPY_PEERS_MAX,
         macs: Hash::ALL.into_iter().filter(|hash| hash.is_cryptographic()).map(Hash::name).collect(),
         digests: Hash::ALL.into_iter().map(Hash::name).collect(),
-    }
-}
-
-/// Runs `lint --file`. It works even without a valid resource configuration.
-pub(super) fn lint_files(common: &Common, paths: &[String]) -> anyhow::Result<u8> {
-    let hosts = read(common).map(|config| config.hosts()).unwrap_or_default();
-    for path in paths {
-        let bytes = files::read(path).with_context(|| format!("cannot read {path}"))?;
-        lint_foreign(path, &String::from_utf8_lossy(&bytes), &hosts).iter().for_each(|lint| tell!("{lint}"));
-    }
-    Ok(0)
-}
-
-/// Prints the findings for the cluster configuration, if the local daemon is running and is a cluster member.
-fn lint_cluster(common: &Common) {
-    match run_manager_command(&common.socket(), ["config", "lint"], common.deadline(false)) {
-        Ok(Ok(hazards)) => hazards.lines().for_each(|line| tell!("{line}")),
-        Ok(Err(_)) | Err(ClientError::Unreachable { .. }) => {}
-        Err(error) => remark!("the cluster configuration was not checked: {error}"),
     }
 }
 

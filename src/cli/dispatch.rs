@@ -11,8 +11,8 @@ use super::backup::{self, BackupCommand};
 use super::client::ClientError;
 use super::groups::Group;
 use super::{
-    administer, bench, config_file, configuration, confirmation, demo, device, drill, help, help_layout, import,
-    language, map, metadata, monitoring, simulate, status_watch, target_forms, timeline,
+    administer, bench, config_file, configuration, confirmation, demo, device, drill, help, help_layout, import, json,
+    language, lint, map, metadata, monitoring, simulate, status_watch, target_forms, timeline,
 };
 
 /// Exit code: the command could not be executed.
@@ -59,6 +59,9 @@ pub(super) fn run_with_exit_code(arguments: &Arguments) -> u8 {
         Err(error) if is_broken_pipe(&error) => 0,
         Err(error) => {
             remark!("shimai: {}", format_error(&error));
+            if json::is_requested(arguments) {
+                json::print_error(json::kind_of(&error), format_error(&error), EXIT_EXECUTION);
+            }
             EXIT_EXECUTION
         }
     }
@@ -157,15 +160,14 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
             Command::ShowGi(on) if is_alone => metadata::show_gi(common, &on.target),
             Command::GetGi(on) if is_alone => metadata::get_gi(common, &on.target),
             Command::Outdate(on) if is_alone => metadata::outdate(common, &on.target),
-            Command::Why(on) if is_alone => configuration::why_no_daemon(common, &on.target),
+            Command::Why(on) if is_alone && !common.added.json => configuration::why_no_daemon(common, &on.target),
             _ => result.map(|exit| exit.unwrap_or(EXIT_EXECUTION)),
         };
     }
     match &arguments.command {
         Command::Dump(on) => configuration::dump(common, &on.target),
         Command::DumpXml(on) => configuration::dump_xml(common, &on.target),
-        Command::Lint(on) if on.files.is_empty() => configuration::lint(common, &on.target),
-        Command::Lint(on) => configuration::lint_files(common, &on.files),
+        Command::Lint(on) => lint::perform(common, &on.target, &on.files),
         Command::SampleConfig => configuration::sample(),
         Command::CreateMd(create) => metadata::create_md(common, create),
         Command::DumpMd(dump) => metadata::dump_md(common, dump),
@@ -187,7 +189,7 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
         Command::DemoPage => demo::serve_page(common),
         Command::Drill(options) => drill::drill(common, options),
         Command::Bench(options) => bench::bench(common, options),
-        Command::Simulate(options) => simulate::simulate(options),
+        Command::Simulate(options) => simulate::simulate(options, common.added.json),
         _ => anyhow::bail!("this command is not supported here"),
     }
 }

@@ -70,6 +70,7 @@ pub enum MonitoringCommand {
         track_file: Option<PathBuf>,
     },
     /// Show a live view of nodes, warnings, volumes, traffic and events
+    #[command(arg = super::added_options::json())]
     Top {
         /// Print once; exit with 0 if healthy, 1 with warnings, or 2 if the daemon does not reply
         #[arg(long, short = '1')]
@@ -100,6 +101,7 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
                 None => Ok(evaluate().inspect(|why| tell!("{why}")).is_some().into()),
             }
         }
+        MonitoringCommand::Top { .. } if common.added.json => Ok(top_json(common)),
         MonitoringCommand::Top { once } => top(common, *once),
         MonitoringCommand::Runbook => {
             let FullReport { report, catalog_volumes, .. } = report(common)?;
@@ -177,6 +179,20 @@ fn top(common: &Common, is_once: bool) -> anyhow::Result<u8> {
             return Ok(exit);
         }
         clock::pause(POLL_INTERVAL);
+    }
+}
+
+/// Runs `top --json`: prints the report once, with the exit codes of `top -1`.
+fn top_json(common: &Common) -> u8 {
+    match report(common) {
+        Ok(full) => {
+            super::json::print(&full.report);
+            (!full.report.warnings.is_empty()).into()
+        }
+        Err(error) => {
+            super::json::print_error(crate::api::ErrorKind::Unavailable, error, 2);
+            2
+        }
     }
 }
 

@@ -59,7 +59,7 @@ impl Simulate {
 }
 
 /// Reads the CIB, runs the scheduler and prints the plan.
-pub(super) fn simulate(options: &Simulate) -> anyhow::Result<u8> {
+pub(super) fn simulate(options: &Simulate, is_json: bool) -> anyhow::Result<u8> {
     let path = options.cib.as_ref().context("without a file, the daemon runs the simulation")?.to_string_lossy();
     let bytes = if path == "-" { files::read_standard_input() } else { files::read(&path) };
     let bytes = bytes.with_context(|| format!("cannot read {path}"))?;
@@ -71,15 +71,19 @@ pub(super) fn simulate(options: &Simulate) -> anyhow::Result<u8> {
         }
         Err(error) => {
             remark!("{path}: {error}");
+            if is_json {
+                super::json::print_error(crate::api::ErrorKind::Invalid, error, EXIT_CONFIGURATION);
+            }
             return Ok(EXIT_CONFIGURATION);
         }
     };
     // A CIB without a timestamp is evaluated at the current time.
     let now = cib.taken.unwrap_or(now);
-    write!(
-        std::io::stdout(),
-        "{}",
-        super::language::translated(&schedule(&cib.configuration, &cib.status, now).to_string())
-    )?;
+    let plan = schedule(&cib.configuration, &cib.status, now);
+    if is_json {
+        super::json::print(&crate::cluster::report::json::plan(&plan));
+        return Ok(0);
+    }
+    write!(std::io::stdout(), "{}", super::language::translated(&plan.to_string()))?;
     Ok(0)
 }

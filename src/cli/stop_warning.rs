@@ -20,7 +20,9 @@ pub(super) fn confirm(common: &Common, request: &Request) -> Result<(), u8> {
         Verb::Shutdown => vec!["shutdown"],
         Verb::Detach => std::iter::once("detach").chain(request.resource.as_deref()).collect(),
         // The daemon's reply to these commands begins with the same warnings.
-        Verb::Cluster if is_interactive => request.options.words.iter().map(String::as_str).collect(),
+        Verb::Cluster if is_interactive => {
+            request.options.words.iter().map(String::as_str).filter(|it| *it != super::json::OPTION).collect()
+        }
         _ => return Ok(()),
     };
     let words = std::iter::once(PREVIEW_COMMAND).chain(command.iter().copied());

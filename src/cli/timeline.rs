@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use super::administer::print_failure;
 use super::arguments::Common;
 use super::client::run_manager_command;
+use super::json;
 use super::language::{output_language, translate_template};
 use crate::cluster::commands;
 use crate::cluster::commands::{AdminOperation, ParsedCommand, Since, TimelineOptions};
@@ -35,6 +35,9 @@ pub(super) fn timeline(common: &Common, arguments: &[String]) -> anyhow::Result<
             Ok(_) => anyhow::bail!("invalid timeline arguments"),
             Err(error) => {
                 remark!("shimai: {error}\nnext: shimai timeline --help");
+                if arguments.iter().any(|it| it == json::OPTION) {
+                    json::print_error(error.kind(), error, EXIT_USAGE);
+                }
                 return Ok(EXIT_USAGE);
             }
         };
@@ -47,7 +50,7 @@ pub(super) fn timeline(common: &Common, arguments: &[String]) -> anyhow::Result<
     loop {
         let mut events = match fetch_events(common, after)? {
             Ok(events) => events,
-            Err(failure) => return Ok(print_failure(&mut std::io::stderr(), "shimai", failure)),
+            Err(failure) => return Ok(json::report_failure(failure, is_json)),
         };
         after = events.last().map_or(after, |last| last.number);
         events.retain(|event| event.at >= since);

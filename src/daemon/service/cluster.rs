@@ -10,6 +10,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::cluster_json::{self, Failure};
+use crate::api::ErrorKind;
 use crate::cluster::commands;
 use crate::cluster::commands::{AdminOperation, MembershipCommand, ParsedCommand};
 use crate::cluster::configuration::Configuration;
@@ -29,7 +31,7 @@ use crate::daemon::node::Node;
 use crate::daemon::resources::managed;
 use crate::io::interfaces;
 use crate::manager::joining::{self, JoinError, JoinToken, NewMember};
-use crate::manager::{AdminError, Progress};
+use crate::manager::{AdminError, AdminReply, Manager, Progress};
 use crate::model::state::DiskState;
 
 /// The default port for connections between members.
@@ -77,34 +79,58 @@ pub(in crate::daemon) async fn perform(
     {
         return crate::daemon::resources::checkpoints::send_identity(node, resource, out).await;
     }
-    let to_request_error = |error: AdminError| from_admin_error(&error, arguments);
-    let is_membership = arguments.first().is_some_and(|argument| argument == "cluster");
-    let operation = if is_membership { Some(commands::read(&Configuration::default(), arguments)) } else { None };
-    let text = match operation.transpose().map_err(|error| to_request_error(error.into()))? {
-        Some(ParsedCommand::Wish(AdminOperation::Membership(membership))) => {
-            change_members(node, membership, arguments).await?
-        }
-        _ => {
-            let (manager, by) = (manager(node).await?, format!("root@{}", node.name()));
-            let out = Arc::clone(out);
-            let progress: Progress = Arc::new(move |words| out.set_waiting_for(words));
-            manager.perform(arguments, &by, &progress).await.map_err(to_request_error)?
-        }
-    };
+    if arguments.iter().any(|it| it == "--json") && arguments[0] != "timeline" {
+        return cluster_json::perform(node, arguments, out).await;
+    }
+    let text = execute(node, arguments, out).await.map_err(|failure| failure.error)?.text;
     if !text.is_empty() {
         out.send(Response::Text(text)).await;
     }
-    if arguments == &["config", "lint"] {
-        // Add the hazards that can only be found by inspecting this node's disks and the pools.
-        let mut hazards = member::store_hazards(node);
-        if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog().version > 0) {
-            hazards.extend(crate::daemon::storage::pools::hazards(&manager, |_, _| true).await);
-        }
-        for hazard in hazards {
-            out.send(Response::Text(hazard.to_string())).await;
-        }
+    for hazard in local_hazards(node, arguments).await {
+        out.send(Response::Text(hazard.to_string())).await;
     }
     Ok(())
+}
+
+/// Runs a command of the cluster's command language.
+pub(super) async fn execute(
+    node: &Arc<Node>,
+    arguments: &[String],
+    out: &Arc<ReplySink>,
+) -> Result<AdminReply, Failure> {
+    if let Some(wanted) = membership_command(arguments)? {
+        return change_members(node, wanted, arguments).await;
+    }
+    let (manager, by, out) = (running_manager(node).await?, format!("root@{}", node.name()), Arc::clone(out));
+    let progress: Progress = Arc::new(move |words| out.set_waiting_for(words));
+    manager.execute(arguments, &by, &progress).await.map_err(|failure| Failure::of(failure, arguments))
+}
+
+/// Parses a command that needs no manager to be understood. Returns `None` for any other.
+pub(super) fn membership_command(arguments: &[String]) -> Result<Option<MembershipCommand>, Failure> {
+    if arguments.first().is_none_or(|argument| argument != "cluster") {
+        return Ok(None);
+    }
+    match commands::read(&Configuration::default(), arguments).map_err(|error| Failure::of(error, arguments))? {
+        ParsedCommand::Wish(AdminOperation::Membership(wanted)) => Ok(Some(wanted)),
+        _ => Ok(None),
+    }
+}
+
+pub(super) async fn running_manager(node: &Node) -> Result<Arc<Manager>, Failure> {
+    manager(node).await.map_err(|error| Failure { kind: ErrorKind::Unavailable, error })
+}
+
+/// For `config lint`, the hazards that can only be found by inspecting this node's disks and the pools.
+pub(super) async fn local_hazards(node: &Node, arguments: &[String]) -> Vec<commands::Hazard> {
+    if arguments != ["config", "lint"] {
+        return Vec::new();
+    }
+    let mut hazards = member::store_hazards(node);
+    if let Some(manager) = node.try_manager().filter(|it| it.consensus().latest().catalog().version > 0) {
+        hazards.extend(crate::daemon::storage::pools::hazards(&manager, |_, _| true).await);
+    }
+    hazards
 }
 
 /// Answers a query that a resource agent made through an emulated tool. The query and the reply are JSON.
@@ -143,12 +169,6 @@ pub(in crate::daemon) async fn status_section(node: &Node, argument: &str) -> Op
     Some(manager.status(&[argument.to_owned()])).filter(|status_section| !status_section.is_empty())
 }
 
-/// Explains the placement of a service. Returns `None` if there is no such service.
-pub(in crate::daemon) async fn why(node: &Node, service: &str) -> Option<String> {
-    let service = service.to_owned();
-    crate::daemon::monitoring::cluster_advice::run_blocking(node, move |manager| manager.why(&service)).await?
-}
-
 /// Whether the cluster manager controls promotion of the resource, or is about to.
 pub(in crate::daemon) async fn is_managed(node: &Node, resource: Option<&str>) -> bool {
     let Some(resource) = resource else { return false };
@@ -183,42 +203,88 @@ pub(in crate::daemon) async fn force(node: &Node, resource: &str) -> Result<(), 
     manager(node).await?.force(resource).await.map_err(|error| from_admin_error(&error, &[]))
 }
 
+/// The output of `cluster status`.
+pub(super) async fn status(node: &Node, is_json: bool) -> Result<String, Failure> {
+    let manager = running_manager(node).await?;
+    let health = crate::daemon::monitoring::health::current(&manager).await;
+    Ok(match is_json {
+        true => manager.status_json_with(health).await,
+        false => {
+            let members = manager.overview().await.members_and_work();
+            format!("{}\n\n{members}", manager.status_report_with(false, &health).await)
+        }
+    })
+}
+
 async fn change_members(
     node: &Arc<Node>,
     wanted: MembershipCommand,
     arguments: &[String],
-) -> Result<String, RequestError> {
-    let to_request_error = |error: AdminError| from_admin_error(&error, arguments);
+) -> Result<AdminReply, Failure> {
+    let done = already_done(node, &wanted).await;
+    let is_conditional =
+        arguments.iter().any(|it| [commands::IF_EXISTS, commands::IF_NOT_EXISTS].contains(&it.as_str()));
+    if let Some((_, text)) = done.as_ref().filter(|_| is_conditional) {
+        return Ok(AdminReply::new(text.clone(), false));
+    }
+    let is_changed = !matches!(wanted, MembershipCommand::Status { .. } | MembershipCommand::Invite { .. });
+    match run_membership_command(node, wanted, arguments).await {
+        Ok(text) => Ok(AdminReply::new(text, is_changed)),
+        Err(Failure { kind, error }) => Err(Failure { kind: done.map_or(kind, |(kind, _)| kind), error }),
+    }
+}
+
+/// If the membership already is as requested: the kind of the command's error, and its output with `--if-exists` or
+/// `--if-not-exists`. Membership of another cluster does not count.
+async fn already_done(node: &Node, wanted: &MembershipCommand) -> Option<(ErrorKind, String)> {
+    let manager = manager(node).await.ok();
+    let state = manager.as_ref().map(|manager| manager.consensus().latest());
+    let cluster = state.as_ref().filter(|state| state.members.contains_key(node.name())).map(|state| &state.name);
+    let is_member = |name: &str| {
+        (ErrorKind::Exists, format!("nothing has changed, because this node is a member of cluster {name}"))
+    };
+    let is_absent = |name: &str| (ErrorKind::NotFound, format!("nothing has changed, because {name} is not a member"));
     match wanted {
+        MembershipCommand::Found { name, .. } => (cluster? == name).then(|| is_member(name)),
+        MembershipCommand::Join { token, .. } => {
+            let token: JoinToken = token.as_ref()?.parse().ok()?;
+            token.is_of_cluster(&directory(node)).then_some(is_member(cluster?))
+        }
+        MembershipCommand::Leave { node: name, .. } => {
+            (!manager?.current_state()?.members.contains_key(name)).then(|| is_absent(name))
+        }
+        MembershipCommand::Destroy { .. } => (!directory(node).try_exists().ok()?).then(|| is_absent(node.name())),
+        _ => None,
+    }
+}
+
+async fn run_membership_command(
+    node: &Arc<Node>,
+    wanted: MembershipCommand,
+    arguments: &[String],
+) -> Result<String, Failure> {
+    let failure = |error: AdminError| Failure::of(error, arguments);
+    Ok(match wanted {
         MembershipCommand::Found { name, addresses, is_tight } => {
-            create_cluster(node, &name, &addresses, is_tight).await
+            create_cluster(node, &name, &addresses, is_tight).await?
         }
         MembershipCommand::Join { token, is_arbiter, addresses } => {
             let kind = if is_arbiter || node.arguments().arbiter { MemberKind::Arbiter } else { MemberKind::Node };
-            join(node, token.as_deref().unwrap_or_default(), kind, &addresses).await
+            join(node, token.as_deref().unwrap_or_default(), kind, &addresses).await?
         }
-        MembershipCommand::Invite { node: name } => manager(node).await?.invite(name).map_err(to_request_error),
+        MembershipCommand::Invite { node: name } => running_manager(node).await?.invite(name).map_err(failure)?,
         MembershipCommand::Leave { node: name, is_forced } => {
-            let manager = manager(node).await?;
-            let notes = super::storage_commands::check_departure(&manager.consensus().latest(), &name, is_forced)?;
-            let text = manager.dismiss(&name, is_forced).await.map_err(to_request_error)?;
-            Ok([vec![text], notes].concat().join("\n"))
+            let manager = running_manager(node).await?;
+            let notes = super::storage_commands::check_departure(&manager.consensus().latest(), &name, is_forced)
+                .map_err(|error| Failure { kind: error.kind(), error: error.into() })?;
+            let text = manager.dismiss(&name, is_forced).await.map_err(failure)?;
+            [vec![text], notes].concat().join("\n")
         }
-        MembershipCommand::Status { is_json } => {
-            let manager = manager(node).await?;
-            let health = crate::daemon::monitoring::health::current(&manager).await;
-            Ok(match is_json {
-                true => manager.status_json_with(health).await,
-                false => {
-                    let members = manager.overview().await.members_and_work();
-                    format!("{}\n\n{members}", manager.status_report_with(false, &health).await)
-                }
-            })
-        }
-        MembershipCommand::Promote { resource, lost } => promote_alone::promote(node, &resource, &lost).await,
-        MembershipCommand::Resume => promote_alone::resume(node).await,
-        MembershipCommand::Destroy { name, is_forced } => destroy(node, &name, is_forced).await,
-    }
+        MembershipCommand::Status { is_json } => status(node, is_json).await?,
+        MembershipCommand::Promote { resource, lost } => promote_alone::promote(node, &resource, &lost).await?,
+        MembershipCommand::Resume => promote_alone::resume(node).await?,
+        MembershipCommand::Destroy { name, is_forced } => destroy(node, &name, is_forced).await?,
+    })
 }
 
 async fn create_cluster(
@@ -379,7 +445,7 @@ fn format_addresses(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
 }
 
-fn from_admin_error(error: &AdminError, arguments: &[String]) -> RequestError {
+pub(super) fn from_admin_error(error: &AdminError, arguments: &[String]) -> RequestError {
     RequestError::Cluster { message: error.to_string(), is_usage: error.is_usage(), next: error.next(arguments) }
 }
 

@@ -1,6 +1,7 @@
 //! Handles the read-only verbs.
 
 use super::cluster;
+use super::why_output::WhyOutput;
 use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::control::{Request, Response, Verb};
 use crate::daemon::host::error::RequestError;
@@ -151,17 +152,22 @@ fn peer_disk(peer: Option<&PeerStatus>, number: u16) -> DiskState {
 
 /// Handles `why`: prints each notable fact, the rule that caused it, and the command to run next.
 pub(in crate::daemon) async fn why(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+    let mut output = WhyOutput::new(out, request.options.json);
+    let result = find_explanations(node, request, &mut output).await;
+    output.finish(result).await
+}
+
+async fn find_explanations(node: &Node, request: &Request, out: &mut WhyOutput<'_>) -> Result<(), RequestError> {
     let mut warnings = cluster_advice::warnings(node, request.resource.as_deref()).await;
     let mut explained = Vec::new();
     for Warning { subject, fact, rule, command } in storage_status::explain(node, request.resource.as_deref()).await {
         warnings.retain(|(other, warning)| *other != subject || warning.fact != fact);
-        out.send(Response::Text(format_explanations(&subject, &[Explanation { fact, rule, command }]))).await;
+        out.explain(&subject, &[Explanation { fact, rule, command }]).await;
         explained.push(subject);
     }
     if let Some(name) = request.resource.as_deref().filter(|_| request.volume.is_none())
-        && let Some(placement) = cluster::why(node, name).await
+        && out.explain_placement(node, name).await
     {
-        out.send(Response::Text(placement)).await;
         // A service may have the same name as the volume that it manages.
         if !is_local(node, name) {
             print_cluster_warnings(node, Some(name), warnings, true, out).await;
@@ -173,7 +179,7 @@ pub(in crate::daemon) async fn why(node: &Node, request: &Request, out: &ReplySi
     {
         if !print_cluster_warnings(node, Some(name), warnings, !explained.is_empty(), out).await && explained.is_empty()
         {
-            out.send(Response::Text(format_explanations(name, &[]))).await;
+            out.explain(name, &[]).await;
         }
         return Ok(());
     } else if node.arguments().arbiter
@@ -184,7 +190,7 @@ pub(in crate::daemon) async fn why(node: &Node, request: &Request, out: &ReplySi
         // The resources have their own, more detailed, explanations below.
         let local = node.all().unwrap_or_default();
         for (subject, warning) in warnings.iter().filter(|(subject, _)| !local.contains(subject)) {
-            out.send(Response::Text(format_explanations(subject, std::slice::from_ref(warning)))).await;
+            out.explain(subject, std::slice::from_ref(warning)).await;
         }
     }
     let config_error = node.config(None).err();
@@ -213,11 +219,11 @@ pub(in crate::daemon) async fn why(node: &Node, request: &Request, out: &ReplySi
             explanations.extend(own.map(|(_, warning)| warning.clone()));
         }
         if !explanations.is_empty() || !explained.contains(&name) {
-            out.send(Response::Text(format_explanations(&name, &explanations))).await;
+            out.explain(&name, &explanations).await;
         }
     }
     if let (None, Some(error)) = (&request.resource, config_error) {
-        out.send(Response::Text(format_explanations("all", &[unusable_configuration(&error)]))).await;
+        out.explain("all", &[unusable_configuration(&error)]).await;
     }
     Ok(())
 }
@@ -241,7 +247,7 @@ async fn print_cluster_warnings(
     name: Option<&str>,
     mut warnings: Vec<(String, Explanation)>,
     follows_text: bool,
-    out: &ReplySink,
+    out: &mut WhyOutput<'_>,
 ) -> bool {
     let Some(manager) = node.try_manager() else { return false };
     if name.is_some_and(|name| manager.has_grants(name).is_none()) {
@@ -251,10 +257,10 @@ async fn print_cluster_warnings(
         warnings.retain(|(_, warning)| warning.command != Some(format!("shimai why {name}")));
     }
     if warnings.is_empty() && !follows_text {
-        out.send(Response::Text(format_explanations(name.unwrap_or("all"), &[]))).await;
+        out.explain(name.unwrap_or("all"), &[]).await;
     }
     for (subject, warning) in warnings {
-        out.send(Response::Text(format_explanations(&subject, &[warning]))).await;
+        out.explain(&subject, &[warning]).await;
     }
     true
 }
@@ -322,18 +328,4 @@ fn unusable_configuration(error: &RequestError) -> Explanation {
         rule: "no resource is started from an invalid configuration; running resources keep their settings".into(),
         command: Some("shimai lint".into()),
     }
-}
-
-/// Formats explanations as the text output of `why`.
-fn format_explanations(name: &str, explanations: &[Explanation]) -> String {
-    if explanations.is_empty() {
-        return format!("{name}: all is well");
-    }
-    let mut lines = Vec::new();
-    for explanation in explanations {
-        lines.push(format!("{name}: {}", explanation.fact));
-        lines.push(format!("    rule: {}", explanation.rule));
-        lines.extend(explanation.command.iter().map(|command| format!("    next: {command}")));
-    }
-    lines.join("\n")
 }

@@ -122,7 +122,11 @@ fn inapplicable_option(request: &Request) -> Option<&'static str> {
         (*wait_after_sb, "wait_after_sb", is_one_of(&[V::WaitConnect, V::WaitSync])),
         (*no_undo, "no_undo", is_one_of(&[V::Connect, V::SplitBrainResolve])),
         (*all, "all", is_one_of(&[V::SplitBrainShow])),
-        (*json, "json", is_one_of(&[V::SplitBrainShow, V::CheckpointCreate, V::CheckpointList, V::Events, V::Version])),
+        (
+            *json,
+            "json",
+            is_one_of(&[V::SplitBrainShow, V::CheckpointCreate, V::CheckpointList, V::Events, V::Version, V::Why]),
+        ),
         (
             checkpoint.is_some(),
             "checkpoint",
