@@ -175,6 +175,14 @@ pub(crate) const FULL: &[Step] = &[
         },
     },
     Step {
+        name: "catalog-mutants",
+        heading: "mutants that the catalog's model must find",
+        work: Work::Cargo {
+            arguments: &["test", "--locked", "--package=shimai-cluster", "--features=mutants", "finds_every_mutant"],
+            environment: &[],
+        },
+    },
+    Step {
         name: "mutants",
         heading: "mutants that the simulator must find, each within its budget of seeds",
         work: Work::Cargo {

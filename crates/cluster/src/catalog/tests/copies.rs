@@ -29,7 +29,7 @@ impl Cluster {
         cluster
     }
 
-    fn plan_add(&mut self, request: &NewCopy) -> Result<u64, CatalogError> {
+    pub(super) fn plan_add(&mut self, request: &NewCopy) -> Result<u64, CatalogError> {
         self.edit(|edit, offers| plan_add_copy(edit, "data", request, offers))
     }
 
@@ -84,7 +84,7 @@ impl Cluster {
 
     /// The hosts and the minimum of the serving site. The catalog, the record and the cluster resource must agree.
     #[track_caller]
-    fn hosts_and_minimum(&self) -> (String, usize) {
+    pub(super) fn hosts_and_minimum(&self) -> (String, usize) {
         let (set, volume) = (copy_set(&self.state, "data").unwrap(), self.volume("data"));
         assert!(set.copies().map(|(node, _)| node).eq(volume.copies.keys()));
         assert_eq!(set.hosts.len(), volume.hosts().count());
@@ -92,7 +92,7 @@ impl Cluster {
         (set.hosts.keys().map(String::as_str).collect(), set.minimum(set.site))
     }
 
-    fn failure(&self) -> &str {
+    pub(super) fn failure(&self) -> &str {
         &self.volume("data").failure.as_ref().unwrap().reason
     }
 }
@@ -163,7 +163,7 @@ fn pair_gains_a_copy_with_the_generation_of_its_stopped_disks() {
 }
 
 #[test]
-fn degraded_pair_gains_no_copy_but_its_lost_copy_moves() {
+fn degraded_pair_of_an_older_cluster_gains_no_copy_but_its_lost_copy_moves() {
     let mut cluster = Cluster::with_copies(2);
     cluster.lose("b");
     cluster.drop_copy("b");

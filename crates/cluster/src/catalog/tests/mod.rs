@@ -1,9 +1,11 @@
 //! Tests of the catalog's transactions and operations, on a cluster state without daemons.
 
+mod absent_hosts;
 mod copies;
 mod damaged_copies;
 mod exports;
 mod model;
+mod node_choice;
 mod operations;
 mod snapshot_parts;
 mod transactions;
@@ -35,8 +37,15 @@ fn request(name: &str) -> NewVolume {
 fn success(state: &ClusterState, volume: &str, step: &Step) -> StepResult {
     match step {
         Step::BuildDisk { disk, .. } => StepResult::Built { path: format!("/pool/{}", disk.id) },
+        Step::PrepareHost { disk: Some(disk), .. } if disk.is_unbuilt() => {
+            StepResult::Built { path: format!("/pool/{}", disk.id) }
+        }
         Step::InspectStoppedDisk { .. } => {
-            let generation = super::advance_copies::current_generation(state, volume).unwrap_or(0x7700);
+            // The generation of a pair's only copy must fit the record.
+            let recorded = state.grants.record(volume).and_then(|record| record.current().remove(&0));
+            let is_degraded = state.catalog().volumes[volume].copies.keys().any(|node| !is_online(state, node));
+            let current = super::advance_copies::current_generation(state, volume);
+            let generation = current.or(recorded.filter(|_| is_degraded)).unwrap_or(0x7700);
             StepResult::Inspected { disk: StoppedDisk { generation, is_clean: true } }
         }
         _ => StepResult::Done,
@@ -105,6 +114,16 @@ impl Cluster {
 
     fn configure(&mut self, commands: &str) {
         self.edit(|edit, _| edit.configure(commands, "test")).unwrap();
+    }
+
+    /// Raises the catalog level, as the first transaction of a new cluster does.
+    fn at_safety_level(mut self) -> Self {
+        let raise = |edit: &mut Edit<'_>, _: &NodeOffers| {
+            edit.require_safety_level();
+            edit.configure("property set stonith-enabled=false", "test")
+        };
+        self.edit(raise).unwrap();
+        self
     }
 
     fn advance(&mut self) {

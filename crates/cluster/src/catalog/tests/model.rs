@@ -1,5 +1,7 @@
 //! Runs random commands against model disks, with killed daemons, outdated views, failing steps, and entries that commit late or twice.
 
+mod outages;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -24,6 +26,9 @@ struct Model {
     snapshots: BTreeSet<(u64, String)>,
     /// The parts that a fault has removed from their pools.
     vanished: BTreeSet<DiskId>,
+    /// Whether nodes stay away for long, so that operations go ahead without them.
+    has_outages: bool,
+    history: outages::History,
 }
 
 impl Model {
@@ -46,6 +51,8 @@ impl Model {
         let old = if self.changes_hosts { NODES[self.below(3)] } else { node };
         let new = NewCopy { node: node.into(), ..NewCopy::default() };
         let (choice, other) = (self.below(choices), if name == VOLUMES[0] { VOLUMES[1] } else { VOLUMES[0] });
+        let copies = self.has_outages.then(|| 1 + self.below(4).div_ceil(2));
+        let request = NewVolume { copies, ..request(name) };
         let plan = |edit: &mut Edit<'_>, offers: &NodeOffers| match choice {
             0..=2 => {
                 let origin = if choice == 0 {
@@ -53,8 +60,8 @@ impl Model {
                 } else {
                     Origin::Blank { size: MIB }
                 };
-                let volume = check_new_volume(edit, &request(name), origin)?;
-                plan_create(edit, &request(name), origin, volume, offers).map(drop)
+                let volume = check_new_volume(edit, &request, origin)?;
+                plan_create(edit, &request, origin, volume, offers).map(drop)
             }
             3 | 4 => {
                 let size = edit.volume(name)?.size + MIB;
@@ -67,6 +74,7 @@ impl Model {
             12 => plan_add_copy(edit, name, &NewCopy { is_diskless: true, ..new }, offers).map(drop),
             13..=15 => plan_add_copy(edit, name, &NewCopy { replaces: Some(old.into()), ..new }, offers).map(drop),
             16..=19 => plan_remove_copy(edit, name, node),
+            20 if copies.is_some() => plan_convert_to_multi_copy(edit, name).map(drop),
             _ => plan_convert(edit, name).map(drop),
         };
         let entry = self.cluster.propose(plan).ok().and_then(|((), entry)| entry);
@@ -164,13 +172,20 @@ impl Model {
                     result = StepResult::Failed { reason: "no room".into() };
                 }
             }
-            Step::ConfirmStopped { .. } | Step::InspectStoppedDisk { .. }
+            Step::ConfirmStopped { .. }
+            | Step::InspectStoppedDisk { .. }
+            | Step::PrepareHost { .. }
+            | Step::DiscardOldDisk { .. }
                 if self.running.contains_key(&(node, name)) =>
             {
                 return;
             }
+            Step::PrepareHost { disk: Some(disk), .. } if disk.is_unbuilt() => {
+                *self.disks.entry((node.to_owned(), disk.id)).or_default() |= fate > 0;
+            }
             _ => {}
         }
+        self.history.on_step(&step);
         if fate == 0 {
             return self.restart(node);
         }
@@ -215,6 +230,7 @@ impl Model {
 
     fn check(&mut self) {
         self.check_snapshots();
+        self.history.check(&self.cluster.state);
         let catalog = self.cluster.state.catalog();
         let named: BTreeSet<_> = catalog.disk_ids().into_iter().collect();
         assert_eq!(named.len(), catalog.disks().count(), "a disk is in two places");
@@ -222,7 +238,8 @@ impl Model {
         for (name, volume) in &catalog.volumes {
             let parts = volume.snapshots.values().flat_map(|it| &it.parts).map(|(node, part)| (node, &part.disk));
             let parts = parts.filter(|(_, disk)| !self.vanished.contains(&disk.id));
-            for (node, disk) in volume.copies.iter().map(|(node, copy)| (node, &copy.disk)).chain(parts) {
+            let built = volume.copies.iter().filter(|(node, it)| !(it.disk.is_unbuilt() && volume.is_unprepared(node)));
+            for (node, disk) in built.map(|(node, copy)| (node, &copy.disk)).chain(parts) {
                 assert_eq!(self.disks.get(&(node.clone(), disk.id)), Some(&true), "{name} has lost a disk on {node}");
             }
             let in_sync = self.cluster.in_sync(name);
@@ -260,6 +277,7 @@ impl Model {
                 let age = self.below(self.in_flight.len().min(4));
                 self.cluster.apply(&self.in_flight[self.in_flight.len() - 1 - age]);
             }
+            27..=50 if !is_up && self.has_outages => self.continue_without(node, name),
             25..=40 if !is_up => self.restart(node),
             _ if !is_up => {}
             25..=50 => self.schedule(node, name),
@@ -286,7 +304,7 @@ impl Model {
 
 #[test]
 fn no_disk_is_leaked_or_lost_and_every_operation_ends() {
-    let seen = run_seeds(false);
+    let seen = run_seeds(false, false);
     assert!(
         seen.iter().eq(&[
             "disk-replaced",
@@ -303,15 +321,15 @@ fn no_disk_is_leaked_or_lost_and_every_operation_ends() {
 
 #[test]
 fn no_disk_is_leaked_or_lost_while_hosts_are_added_and_removed() {
-    let seen = run_seeds(true);
+    let seen = run_seeds(true, false);
     assert!(seen.contains("host-added") && seen.contains("host-removed"), "{seen:?}");
 }
 
-/// Returns the names of the storage events that have occurred.
-fn run_seeds(changes_hosts: bool) -> BTreeSet<&'static str> {
+/// Returns the names of the storage events and backlog steps that have occurred.
+fn run_seeds(changes_hosts: bool, has_outages: bool) -> BTreeSet<&'static str> {
     let mut seen = BTreeSet::new();
     for seed in 0..25 {
-        let cluster = Cluster::new();
+        let cluster = if has_outages { Cluster::new().at_safety_level() } else { Cluster::new() };
         let views = NODES.map(|node| (node, Arc::new(cluster.state.clone()))).into();
         let mut model = Model {
             cluster,
@@ -323,6 +341,8 @@ fn run_seeds(changes_hosts: bool) -> BTreeSet<&'static str> {
             changes_hosts,
             snapshots: BTreeSet::new(),
             vanished: BTreeSet::new(),
+            has_outages,
+            history: outages::History::default(),
         };
         println!("seed {seed}");
         for _ in 0..1000 {
@@ -338,9 +358,12 @@ fn run_seeds(changes_hosts: bool) -> BTreeSet<&'static str> {
         );
         assert_eq!(model.disks.len(), state.catalog().disks().count());
         for volume in state.catalog().volumes.values() {
+            let has_backlog = |it: &VolumeCopy| it.backlog.needs_preparation || it.backlog.old_data.is_some();
+            assert!(!volume.hosts().any(|(_, host)| has_backlog(host)), "a host has not caught up: {volume:#?}");
             let mut disks = volume.snapshots.values().flat_map(Snapshot::disks);
             assert!(disks.all(|(node, _)| volume.copies.contains_key(node)), "a snapshot has not followed its copy");
         }
+        seen.extend(model.history.steps().filter(|_| has_outages));
         seen.extend(state.timeline.after(0).filter_map(|event| Some(event.storage()?.0.name())));
     }
     seen

@@ -1,0 +1,117 @@
+//! Operations while a host is offline, and what that host does when it returns.
+
+use super::copies::{assert_refused, on};
+use super::*;
+
+impl Cluster {
+    /// `data` with a snapshot on all copies, served by a. The node b is offline, and still in the in-sync set.
+    fn without_b(copies: usize) -> Self {
+        let mut cluster = Self::with_copies(copies).at_safety_level();
+        cluster.add_snapshot("data", "s", &NODES[..copies]);
+        cluster.lose("b");
+        cluster
+    }
+
+    fn try_rollback(&mut self) -> Result<(), CatalogError> {
+        self.edit(|edit, offers| plan_rollback(edit, "data", "s", offers)).map(drop)
+    }
+
+    fn disk_on_b(&self) -> Disk {
+        self.volume("data").copies["b"].disk.clone()
+    }
+}
+
+#[test]
+fn create_needs_its_minimum_and_keeps_it_until_the_late_copy_is_filled() {
+    let mut cluster = Cluster::new().at_safety_level();
+    let (three, blank) = (NewVolume { copies: Some(3), ..request("data") }, Origin::Blank { size: MIB });
+    cluster.lose("b");
+    cluster.lose("c");
+    assert_refused(cluster.plan(&three, blank), "b is offline\nc is offline");
+    cluster.start("c");
+    cluster.plan(&three, blank).unwrap();
+    cluster.finish();
+    assert_eq!((cluster.hosts_and_minimum(), cluster.in_sync("data")), (("abc".into(), 2), vec!["a", "c"]));
+    assert_eq!(cluster.bans(), ["data-has-an-unprepared-disk-on-b"]);
+    cluster.start("b");
+    cluster.finish();
+    assert_eq!((cluster.hosts_and_minimum().1, cluster.bans().len(), cluster.in_sync("data").len()), (2, 0, 2));
+}
+
+#[test]
+fn grow_waits_until_the_absent_copy_is_dropped_or_takes_part() {
+    for copies in [2, 3] {
+        let mut cluster = Cluster::without_b(copies);
+        cluster.edit(|edit, offers| plan_grow(edit, "data", 16 * MIB, offers)).unwrap();
+        cluster.finish();
+        assert_eq!(cluster.volume("data").size, 8 * MIB);
+        let mut returned = cluster.clone();
+        returned.start("b");
+        returned.advance();
+        assert!(matches!(due_steps(&returned.state, "b", "data")[..], [Step::ExtendDisk { .. }]));
+        cluster.drop_copy("b");
+        let expected = Step::PrepareHost { disk: Some(cluster.disk_on_b()), size: 16 * MIB };
+        assert_eq!(due_steps(&cluster.state, "b", "data"), [expected]);
+    }
+}
+
+#[test]
+fn rollback_needs_the_minimum_a_current_copy_and_the_holder() {
+    let mut three = Cluster::without_b(3);
+    three.lose("c");
+    assert_refused(three.try_rollback(), "needs 2 copies");
+    for (is_dropped, expected) in [(false, "has lost its Primary"), (true, "no copy that is online and in sync")] {
+        let mut pair = Cluster::without_b(2);
+        if is_dropped {
+            pair.drop_copy("b");
+        }
+        pair.lose("a");
+        pair.start("b");
+        assert_refused(pair.try_rollback(), expected);
+    }
+}
+
+#[test]
+fn disk_that_missed_a_rollback_stays_until_a_good_copy_is_online() {
+    let mut cluster = Cluster::without_b(2);
+    let old = cluster.disk_on_b();
+    cluster.try_rollback().unwrap();
+    cluster.finish();
+    assert!(cluster.volume("data").snapshots["before-rollback-1"].parts.keys().eq(["a"]));
+    cluster.lose("a");
+    cluster.start("b");
+    assert!(cluster.step("data") && cluster.disk_on_b() == old);
+    assert!(!cluster.volume("data").may_run_on("b") && !cluster.grant("data", "b"));
+    cluster.start("a");
+    cluster.finish();
+    assert!(cluster.volume("data").may_run_on("b") && cluster.disk_on_b() != old);
+}
+
+#[test]
+fn pair_gains_a_host_without_one_copy_which_keeps_its_disk() {
+    let mut cluster = Cluster::without_b(2);
+    let disk = cluster.disk_on_b();
+    cluster.plan_add(&NewCopy { is_diskless: true, ..on("c") }).unwrap();
+    let mut returned = cluster.clone();
+    returned.start("b");
+    returned.finish();
+    assert_eq!(returned.failure(), "b is online again");
+    cluster.finish();
+    assert_eq!((cluster.hosts_and_minimum(), cluster.in_sync("data")), (("abc".into(), 1), vec!["a"]));
+    cluster.start("b");
+    assert!(cluster.step("data"));
+    assert_eq!(due_steps(&cluster.state, "b", "data"), [Step::InvalidateCopy { disk }]);
+}
+
+#[test]
+fn single_copy_can_give_up_an_unfilled_one_and_is_no_pair_with_a_diskless_host() {
+    let mut cluster = Cluster::with_copies(1);
+    assert_eq!(cluster.state.required_level(), SAFETY_LEVEL);
+    cluster.add(&on("b"));
+    assert_refused(cluster.remove("a"), "at least two copies");
+    cluster.remove("b").unwrap();
+    cluster.finish();
+    cluster.add(&NewCopy { is_diskless: true, ..on("c") });
+    assert_eq!(cluster.hosts_and_minimum(), ("ac".into(), 1));
+    assert_refused(cluster.edit(|edit, _| plan_convert(edit, "data")), "two synchronous copies");
+}
