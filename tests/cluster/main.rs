@@ -9,6 +9,7 @@
 //! Each test ends by checking the same invariants ([`lab::Lab::end`]): no acknowledged write is lost, no two nodes
 //! served at the same time, both disks are identical, and the volume is served again.
 
+mod absent_nodes;
 mod activity_log;
 mod advice;
 mod agent_output;
@@ -91,6 +92,7 @@ mod volume_crashes;
 mod volume_file_systems;
 mod volume_lab;
 mod volume_model;
+mod volume_placement;
 mod volume_users;
 mod volumes;
 mod voters;

@@ -6,14 +6,14 @@ use crate::harness::disks::write_at;
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
 use crate::pools::FileSystem;
-use crate::volume_lab::{NAMES, VolumeLab, items};
+use crate::volume_lab::{NAMES, Rules, VolumeLab, items, under_both_rules};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
 
 /// A volume `data` on alpha and bravo that is filled with 7, and its Primary.
-fn lab_with_volume() -> (VolumeLab, usize) {
-    let lab = VolumeLab::new();
+fn lab_with_volume(rules: Rules) -> (VolumeLab, usize) {
+    let lab = VolumeLab::under(rules);
     lab.ok(2, "volume create data --size 2M --nodes alpha,bravo");
     lab.fill("data", 7);
     lab.wait_until_idle();
@@ -33,9 +33,8 @@ fn wait_for_volume(lab: &VolumeLab, what: &str, mut holds: impl FnMut(&Value) ->
     });
 }
 
-#[test]
-fn snapshot_schedule_keeps_the_newest_and_spares_manual_snapshots() {
-    let (lab, primary) = lab_with_volume();
+fn snapshot_schedule_keeps_the_newest_and_spares_manual_snapshots(rules: Rules) {
+    let (lab, primary) = lab_with_volume(rules);
     lab.ok(2, "snapshot create data auto-mine");
     lab.ok(2, "schedule create data snapshot --every 1s --keep 2");
     let names = |volume: &Value| -> Vec<String> {
@@ -60,9 +59,8 @@ fn snapshot_schedule_keeps_the_newest_and_spares_manual_snapshots() {
     names(&volume).iter().for_each(|name| assert_eq!(lab.first_byte(1 - primary, &format!("data@{name}")), 7));
 }
 
-#[test]
-fn backup_schedule_runs_on_the_secondary_and_moves_when_that_fails() {
-    let (mut lab, primary) = lab_with_volume();
+fn backup_schedule_runs_on_the_secondary_and_moves_when_that_fails(rules: Rules) {
+    let (mut lab, primary) = lab_with_volume(rules);
     let directory = lab.scratch().join("backups");
     let create = format!("schedule create data backup --every 1s --keep 1 --to {}", directory.display());
     assert!(lab.refused(2, &create).contains("is not an existing directory"));
@@ -94,9 +92,8 @@ fn backup_schedule_runs_on_the_secondary_and_moves_when_that_fails() {
     lab.wait_for_output(2, "timeline -1", "backup of data failed");
 }
 
-#[test]
-fn verify_schedule_fails_when_the_copies_differ() {
-    let (lab, primary) = lab_with_volume();
+fn verify_schedule_fails_when_the_copies_differ(rules: Rules) {
+    let (lab, primary) = lab_with_volume(rules);
     lab.ok(2, "schedule create data verify --every 1s");
     wait_for_volume(&lab, "a verify succeeds", |volume| schedule(volume, "verify")["last-success"].is_u64());
     write_at(&lab.copies("data")[1 - primary], 8192, &[1; 4096]);
@@ -105,9 +102,8 @@ fn verify_schedule_fails_when_the_copies_differ() {
     });
 }
 
-#[test]
-fn documented_schedule_commands_succeed_and_mistakes_are_refused() {
-    let (lab, _) = lab_with_volume();
+fn documented_schedule_commands_succeed_and_mistakes_are_refused(rules: Rules) {
+    let (lab, _) = lab_with_volume(rules);
     for line in commands(section(include_str!("../../docs/guide/backup.md"), "Schedules")) {
         let line = line.replace("/mnt/backups", lab.scratch().to_str().unwrap());
         lab.ok(2, line.strip_prefix("shimai ").expect("it is a shimai command"));
@@ -126,11 +122,10 @@ fn documented_schedule_commands_succeed_and_mistakes_are_refused() {
     assert_eq!(items(&schedules).map(|it| it["job"].clone()).collect::<Vec<_>>(), ["snapshot", "backup"]);
 }
 
-#[test]
-fn snapshot_schedule_in_a_small_pool_continues_and_leaves_room_for_a_rollback() {
+fn snapshot_schedule_in_a_small_pool_continues_and_leaves_room_for_a_rollback(rules: Rules) {
     // The nodes must not share the file system, so only alpha's copy moves there.
     let file_system = FileSystem::mount("mkfs.ext4", 48 << 20);
-    let lab = VolumeLab::new();
+    let lab = VolumeLab::under(rules);
     lab.ok(0, &format!("pool create files --dir {} --nodes alpha", file_system.path().display()));
     lab.ok(0, "volume create data --size 8M --nodes bravo,alpha");
     lab.wait_until_idle();
@@ -152,9 +147,8 @@ fn snapshot_schedule_in_a_small_pool_continues_and_leaves_room_for_a_rollback() 
     assert!(lab.ok(0, "snapshot list data").contains("auto-"));
 }
 
-#[test]
-fn backups_of_a_deleted_volume_survive_the_retention_of_a_new_one_with_its_name() {
-    let (lab, primary) = lab_with_volume();
+fn backups_of_a_deleted_volume_survive_the_retention_of_a_new_one_with_its_name(rules: Rules) {
+    let (lab, primary) = lab_with_volume(rules);
     let directory = lab.scratch().display();
     let backup = format!("backup --keep 1 data {directory}");
     lab.ok(primary, &backup);
@@ -172,9 +166,8 @@ fn backups_of_a_deleted_volume_survive_the_retention_of_a_new_one_with_its_name(
     assert_eq!(lab.size_and_fill("data").1, 7);
 }
 
-#[test]
-fn snapshots_taken_while_the_clock_was_ahead_expire_first() {
-    let mut lab = VolumeLab::new();
+fn snapshots_taken_while_the_clock_was_ahead_expire_first(rules: Rules) {
+    let mut lab = VolumeLab::under(rules);
     for side in 0..2 {
         lab.kill(side);
         enable_fake_clock(&mut lab.nodes[side]);
@@ -225,3 +218,13 @@ fn member_without_a_copy_forwards_verify_repair_and_backup_to_the_primary() {
     lab.wait_for_output(primary, &format!("restore --yes data {}", directory.display()), "data was restored");
     assert_eq!(lab.size_and_fill("data").1, 7);
 }
+
+under_both_rules!(
+    snapshot_schedule_keeps_the_newest_and_spares_manual_snapshots,
+    backup_schedule_runs_on_the_secondary_and_moves_when_that_fails,
+    verify_schedule_fails_when_the_copies_differ,
+    documented_schedule_commands_succeed_and_mistakes_are_refused,
+    snapshot_schedule_in_a_small_pool_continues_and_leaves_room_for_a_rollback,
+    backups_of_a_deleted_volume_survive_the_retention_of_a_new_one_with_its_name,
+    snapshots_taken_while_the_clock_was_ahead_expire_first
+);

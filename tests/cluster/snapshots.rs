@@ -6,7 +6,7 @@ use crate::harness::nbd::Nbd;
 use crate::harness::tools::{run, tool};
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
-use crate::volume_lab::{NAMES, VolumeLab, items};
+use crate::volume_lab::{NAMES, Rules, VolumeLab, items, under_both_rules};
 use crate::writer::{Writer, local_connector};
 use shimai::io::reflink;
 use std::fs;
@@ -91,10 +91,10 @@ fn assert_same_instant_under_writes(lab: &VolumeLab) {
     }
 }
 
-#[test]
-fn copied_snapshot_is_the_same_instant_on_both_nodes_in_protocols_c_and_a() {
-    let lab = VolumeLab::new();
-    for protocol in ["C", "A"] {
+fn copied_snapshot_is_the_same_instant_on_both_nodes_in_protocols_c_and_a(rules: Rules) {
+    let lab = VolumeLab::under(rules);
+    // The multi-copy rules have protocol A only between sites.
+    for protocol in ["C", "A"].into_iter().filter(|it| rules == Rules::Pair || *it == "C") {
         lab.ok(CLIENT, &format!("{CREATE} protocol={protocol}"));
         lab.wait_until_idle();
         assert_same_instant_under_writes(&lab);
@@ -107,10 +107,9 @@ fn copied_snapshot_is_the_same_instant_on_both_nodes_in_protocols_c_and_a() {
     }
 }
 
-#[test]
-fn reflinked_snapshot_is_the_same_instant_on_both_nodes_and_shares_its_blocks() {
+fn reflinked_snapshot_is_the_same_instant_on_both_nodes_and_shares_its_blocks(rules: Rules) {
     let xfs = Xfs::new();
-    let lab = VolumeLab::new();
+    let lab = VolumeLab::under(rules);
     lab.ok(CLIENT, &format!("pool create fast --dir {}", xfs.path().join("pool").display()));
     lab.ok(CLIENT, &format!("{CREATE} --pool fast"));
     lab.wait_until_idle();
@@ -120,10 +119,9 @@ fn reflinked_snapshot_is_the_same_instant_on_both_nodes_and_shares_its_blocks() 
     assert!(lab.copies("data").iter().all(|path| is_shared(path)), "no extent has FIEMAP_EXTENT_SHARED");
 }
 
-#[test]
-fn fragmented_volume_is_cloned_in_ranges_while_a_client_writes() {
+fn fragmented_volume_is_cloned_in_ranges_while_a_client_writes(rules: Rules) {
     let xfs = Xfs::new();
-    let lab = VolumeLab::new();
+    let lab = VolumeLab::under(rules);
     lab.ok(CLIENT, &format!("pool create fast --dir {}", xfs.path().join("pool").display()));
     lab.ok(CLIENT, "volume create data --size 16M --nodes alpha,bravo --pool fast");
     lab.wait_until_idle();
@@ -140,9 +138,8 @@ fn fragmented_volume_is_cloned_in_ranges_while_a_client_writes() {
     }
 }
 
-#[test]
-fn snapshot_is_read_only_survives_failover_and_restart_and_ends_with_its_deletion() {
-    let mut lab = VolumeLab::new();
+fn snapshot_is_read_only_survives_failover_and_restart_and_ends_with_its_deletion(rules: Rules) {
+    let mut lab = VolumeLab::under(rules);
     lab.ok(CLIENT, CREATE);
     lab.fill("data", 1);
     lab.wait_until_idle();
@@ -185,9 +182,8 @@ fn snapshot_is_read_only_survives_failover_and_restart_and_ends_with_its_deletio
     lab.assert_copies_equal("data");
 }
 
-#[test]
-fn clone_has_the_data_of_the_snapshot_and_outlives_its_source() {
-    let lab = VolumeLab::new();
+fn clone_has_the_data_of_the_snapshot_and_outlives_its_source(rules: Rules) {
+    let lab = VolumeLab::under(rules);
     lab.ok(CLIENT, CREATE);
     lab.fill("data", 1);
     lab.wait_until_idle();
@@ -204,9 +200,8 @@ fn clone_has_the_data_of_the_snapshot_and_outlives_its_source() {
     lab.assert_copies_equal("test");
 }
 
-#[test]
-fn snapshot_is_complete_or_absent_after_a_kill_at_any_step() {
-    let mut lab = VolumeLab::with_crash_point(Some("trace"));
+fn snapshot_is_complete_or_absent_after_a_kill_at_any_step(rules: Rules) {
+    let mut lab = VolumeLab::with_crash_point(Some("trace")).with_rules(rules);
     lab.ok(CLIENT, CREATE);
     let on_primary = ["prepared", "paused", "captured", "built"].map(|point| (true, point));
     for ((is_primary, point), byte) in on_primary.into_iter().chain([(false, "copying"), (false, "built")]).zip(1..) {
@@ -235,9 +230,8 @@ fn snapshot_is_complete_or_absent_after_a_kill_at_any_step() {
     }
 }
 
-#[test]
-fn snapshot_does_not_disturb_the_image_of_a_running_backup() {
-    let lab = VolumeLab::new();
+fn snapshot_does_not_disturb_the_image_of_a_running_backup(rules: Rules) {
+    let lab = VolumeLab::under(rules);
     lab.ok(CLIENT, CREATE);
     lab.fill("data", 1);
     lab.wait_until_idle();
@@ -250,3 +244,13 @@ fn snapshot_does_not_disturb_the_image_of_a_running_backup() {
     lab.fill("data", 3);
     assert_eq!((backup.read(0, 512).unwrap()[0], lab.first_byte(secondary, "data@one")), (1, 2));
 }
+
+under_both_rules!(
+    copied_snapshot_is_the_same_instant_on_both_nodes_in_protocols_c_and_a,
+    reflinked_snapshot_is_the_same_instant_on_both_nodes_and_shares_its_blocks,
+    fragmented_volume_is_cloned_in_ranges_while_a_client_writes,
+    snapshot_is_read_only_survives_failover_and_restart_and_ends_with_its_deletion,
+    clone_has_the_data_of_the_snapshot_and_outlives_its_source,
+    snapshot_is_complete_or_absent_after_a_kill_at_any_step,
+    snapshot_does_not_disturb_the_image_of_a_running_backup
+);

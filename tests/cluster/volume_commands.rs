@@ -2,12 +2,11 @@
 
 use crate::harness::wait::until;
 use crate::lab::{ARBITER, Lab, WAIT_TIMEOUT};
-use crate::volume_lab::VolumeLab;
+use crate::volume_lab::{Rules, VolumeLab, under_both_rules};
 use std::fs;
 
-#[test]
-fn bad_input_is_refused_with_the_cause_and_leaves_nothing() {
-    let mut lab = VolumeLab::new();
+fn bad_input_is_refused_with_the_cause_and_leaves_nothing(rules: Rules) {
+    let mut lab = VolumeLab::under(rules);
     lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
     lab.wait_until_idle();
     let traces = |lab: &VolumeLab| ([0, 1, 2].map(|side| lab.pool_files(side)), lab.view(0), lab.ok(0, "config save"));
@@ -123,9 +122,8 @@ fn resource_outside_the_cluster_is_adopted_once_both_nodes_are_secondary() {
     assert_eq!([0, 1].map(|side| lab.pool_files(side).len()), [1, 1], "an adopted disk is never deleted");
 }
 
-#[test]
-fn lint_dump_xml_and_minor_targets_know_a_created_volume() {
-    let lab = VolumeLab::new();
+fn lint_dump_xml_and_minor_targets_know_a_created_volume(rules: Rules) {
+    let lab = VolumeLab::under(rules);
     lab.ok(0, "volume create data --size 8M --nodes alpha,bravo tls=no");
     for line in ["lint data", "lint"] {
         let findings = lab.ok(0, line);
@@ -143,3 +141,8 @@ fn lint_dump_xml_and_minor_targets_know_a_created_volume() {
         lab.refused(0, line);
     }
 }
+
+under_both_rules!(
+    bad_input_is_refused_with_the_cause_and_leaves_nothing,
+    lint_dump_xml_and_minor_targets_know_a_created_volume
+);

@@ -5,7 +5,7 @@
 
 use crate::harness::wait::until;
 use crate::lab::{WAIT_TIMEOUT, spawn_with_input};
-use crate::volume_lab::{NAMES, VolumeLab, items};
+use crate::volume_lab::{NAMES, Rules, VolumeLab, items, under_both_rules};
 use std::collections::BTreeSet;
 use std::fs;
 
@@ -28,99 +28,109 @@ struct Scenario<T> {
     is_done: fn(&VolumeLab, &T) -> bool,
 }
 
-#[test]
-fn create_is_completed_or_undone_after_a_kill_at_any_step() {
-    kill_at_every_step(&Scenario {
-        steps: &["command", "build-disk", "build", "confirm-stopped"],
-        prepare: |lab| {
-            if lab.volume("data").is_some() {
-                lab.ok(CLIENT, "volume delete data --yes");
-            }
-            (CREATE.into(), ())
+fn create_is_completed_or_undone_after_a_kill_at_any_step(rules: Rules) {
+    kill_at_every_step(
+        rules,
+        &Scenario {
+            steps: &["command", "build-disk", "build", "confirm-stopped"],
+            prepare: |lab| {
+                if lab.volume("data").is_some() {
+                    lab.ok(CLIENT, "volume delete data --yes");
+                }
+                (CREATE.into(), ())
+            },
+            is_done: |lab, ()| {
+                let exists = lab.volume("data").is_some();
+                assert!(!exists || lab.size_and_fill("data") == (2 * MIB, 0));
+                exists
+            },
         },
-        is_done: |lab, ()| {
-            let exists = lab.volume("data").is_some();
-            assert!(!exists || lab.size_and_fill("data") == (2 * MIB, 0));
-            exists
-        },
-    });
+    );
 }
 
-#[test]
-fn grow_is_completed_or_undone_after_a_kill_at_any_step() {
-    kill_at_every_step(&Scenario {
-        steps: &["command", "extend-disk", "resize"],
-        prepare: |lab| {
-            let (size, byte) = refill(lab);
-            (format!("volume grow data --size {}M", size / MIB + 2), (size, byte))
+fn grow_is_completed_or_undone_after_a_kill_at_any_step(rules: Rules) {
+    kill_at_every_step(
+        rules,
+        &Scenario {
+            steps: &["command", "extend-disk", "resize"],
+            prepare: |lab| {
+                let (size, byte) = refill(lab);
+                (format!("volume grow data --size {}M", size / MIB + 2), (size, byte))
+            },
+            is_done: |lab, &(size, byte)| {
+                let found = lab.size_and_fill("data");
+                assert!([(size, byte), (size + 2 * MIB, byte)].contains(&found), "{found:?}");
+                found.0 > size
+            },
         },
-        is_done: |lab, &(size, byte)| {
-            let found = lab.size_and_fill("data");
-            assert!([(size, byte), (size + 2 * MIB, byte)].contains(&found), "{found:?}");
-            found.0 > size
-        },
-    });
+    );
 }
 
-#[test]
-fn rollback_is_completed_or_undone_after_a_kill_at_any_step() {
-    kill_at_every_step(&Scenario {
-        steps: &["command", "build-disk", "build", "confirm-stopped"],
-        prepare: |lab| {
-            if lab.volume("data").is_none() {
-                lab.ok(CLIENT, CREATE);
-                lab.fill("data", 1);
-                lab.wait_until_idle();
-                lab.ok(CLIENT, "snapshot create data first");
-            }
-            for name in saved_snapshots(lab) {
-                lab.ok(CLIENT, &format!("snapshot delete data {name}"));
-            }
-            ("snapshot rollback data first --yes".into(), refill(lab).1)
+fn rollback_is_completed_or_undone_after_a_kill_at_any_step(rules: Rules) {
+    kill_at_every_step(
+        rules,
+        &Scenario {
+            steps: &["command", "build-disk", "build", "confirm-stopped"],
+            prepare: |lab| {
+                if lab.volume("data").is_none() {
+                    lab.ok(CLIENT, CREATE);
+                    lab.fill("data", 1);
+                    lab.wait_until_idle();
+                    lab.ok(CLIENT, "snapshot create data first");
+                }
+                for name in saved_snapshots(lab) {
+                    lab.ok(CLIENT, &format!("snapshot delete data {name}"));
+                }
+                ("snapshot rollback data first --yes".into(), refill(lab).1)
+            },
+            is_done: |lab, &byte| {
+                let (found, saved) = (lab.size_and_fill("data").1, saved_snapshots(lab));
+                assert_eq!((found, saved.len()), if found == 1 { (1, 1) } else { (byte, 0) });
+                for (name, byte) in saved.into_iter().map(|name| (name, byte)).chain([("first".into(), 1)]) {
+                    let volume = lab.volume("data").unwrap();
+                    let snapshot = items(&volume["snapshots"]).find(|snapshot| snapshot["name"] == *name).unwrap();
+                    let sides: Vec<usize> =
+                        (0..2).filter(|side| items(&snapshot["nodes"]).any(|it| it == NAMES[*side])).collect();
+                    assert!(!sides.is_empty(), "{snapshot}");
+                    sides.into_iter().for_each(|side| assert_eq!(lab.first_byte(side, &format!("data@{name}")), byte));
+                }
+                found == 1
+            },
         },
-        is_done: |lab, &byte| {
-            let (found, saved) = (lab.size_and_fill("data").1, saved_snapshots(lab));
-            assert_eq!((found, saved.len()), if found == 1 { (1, 1) } else { (byte, 0) });
-            for (name, byte) in saved.into_iter().map(|name| (name, byte)).chain([("first".into(), 1)]) {
-                let volume = lab.volume("data").unwrap();
-                let snapshot = items(&volume["snapshots"]).find(|snapshot| snapshot["name"] == *name).unwrap();
-                let sides: Vec<usize> =
-                    (0..2).filter(|side| items(&snapshot["nodes"]).any(|it| it == NAMES[*side])).collect();
-                assert!(!sides.is_empty(), "{snapshot}");
-                sides.into_iter().for_each(|side| assert_eq!(lab.first_byte(side, &format!("data@{name}")), byte));
-            }
-            found == 1
-        },
-    });
+    );
 }
 
-#[test]
-fn replace_disk_is_completed_or_undone_after_a_kill_at_any_step() {
-    kill_at_every_step(&Scenario {
-        steps: &["command", "build-disk", "build", "confirm-stopped", "remove-disk"],
-        prepare: |lab| {
-            let byte = refill(lab).1;
-            let secondary = 1 - lab.primary("data");
-            (format!("volume replace-disk data {}", NAMES[secondary]), (byte, lab.copies("data")))
+fn replace_disk_is_completed_or_undone_after_a_kill_at_any_step(rules: Rules) {
+    kill_at_every_step(
+        rules,
+        &Scenario {
+            steps: &["command", "build-disk", "build", "confirm-stopped", "remove-disk"],
+            prepare: |lab| {
+                let byte = refill(lab).1;
+                let secondary = 1 - lab.primary("data");
+                (format!("volume replace-disk data {}", NAMES[secondary]), (byte, lab.copies("data")))
+            },
+            is_done: |lab, (byte, copies)| {
+                assert_eq!(lab.size_and_fill("data").1, *byte);
+                lab.copies("data") != *copies
+            },
         },
-        is_done: |lab, (byte, copies)| {
-            assert_eq!(lab.size_and_fill("data").1, *byte);
-            lab.copies("data") != *copies
-        },
-    });
+    );
 }
 
-#[test]
-fn delete_is_completed_or_undone_after_a_kill_at_any_step() {
-    kill_at_every_step(&Scenario {
-        steps: &["command", "confirm-stopped", "remove-disk"],
-        prepare: |lab| ("volume delete data --yes".into(), refill(lab)),
-        is_done: |lab, before| {
-            let exists = lab.volume("data").is_some();
-            assert!(!exists || lab.size_and_fill("data") == *before);
-            !exists
+fn delete_is_completed_or_undone_after_a_kill_at_any_step(rules: Rules) {
+    kill_at_every_step(
+        rules,
+        &Scenario {
+            steps: &["command", "confirm-stopped", "remove-disk"],
+            prepare: |lab| ("volume delete data --yes".into(), refill(lab)),
+            is_done: |lab, before| {
+                let exists = lab.volume("data").is_some();
+                assert!(!exists || lab.size_and_fill("data") == *before);
+                !exists
+            },
         },
-    });
+    );
 }
 
 /// Creates the volume if it is missing, and fills it with a new byte above 1. Returns its size and that byte.
@@ -147,8 +157,8 @@ fn sides_by_role(lab: &VolumeLab) -> [usize; 3] {
     [primary, 1 - primary, CLIENT]
 }
 
-fn kill_at_every_step<T>(scenario: &Scenario<T>) {
-    let mut lab = VolumeLab::with_crash_point(Some("trace"));
+fn kill_at_every_step<T>(rules: Rules, scenario: &Scenario<T>) {
+    let mut lab = VolumeLab::with_crash_point(Some("trace")).with_rules(rules);
     for side in 0..3 {
         fs::create_dir_all(lab.pool_directory(side)).unwrap();
         fs::write(lab.pool_directory(side).join(FOREIGN_FILE), "foreign").unwrap();
@@ -164,7 +174,7 @@ fn kill_at_every_step<T>(scenario: &Scenario<T>) {
         let side = sides_by_role(&lab)[role];
         let trigger = lab.node(side).run_dir().join("crash-at");
         fs::write(&trigger, &point).unwrap();
-        let mut client = spawn_with_input(lab.node(CLIENT), &command.split(' ').collect::<Vec<_>>(), "");
+        let mut client = spawn_with_input(lab.node(CLIENT), &rules.arguments(&command), "");
         until(&format!("{} dies at {point}", NAMES[side]), WAIT_TIMEOUT, || match lab.has_died(side) {
             true => Ok(()),
             false if is_certain(&point) || !trigger.exists() || client.try_wait().unwrap().is_none() => {
@@ -219,3 +229,11 @@ fn check_disks(lab: &VolumeLab) {
         assert_eq!(fs::read(lab.pool_directory(side).join(FOREIGN_FILE)).unwrap(), b"foreign");
     }
 }
+
+under_both_rules!(
+    create_is_completed_or_undone_after_a_kill_at_any_step,
+    grow_is_completed_or_undone_after_a_kill_at_any_step,
+    rollback_is_completed_or_undone_after_a_kill_at_any_step,
+    replace_disk_is_completed_or_undone_after_a_kill_at_any_step,
+    delete_is_completed_or_undone_after_a_kill_at_any_step
+);

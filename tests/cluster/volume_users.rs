@@ -6,7 +6,7 @@ use crate::harness::tools::find;
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
 use crate::volume_file_systems::Machines;
-use crate::volume_lab::{NAMES, VolumeLab};
+use crate::volume_lab::{NAMES, Rules, VolumeLab, under_both_rules};
 use serde_json::{Value, json};
 
 const DELETE: &str = "volume delete data --yes";
@@ -169,9 +169,8 @@ fn container_blocks_delete_rollback_and_restore_until_they_are_forced() {
     cluster.sh(primary, &format!("shimai resource disable data-mount --wait; {restore}"));
 }
 
-#[test]
-fn forced_rollback_is_undone_if_a_service_fails_to_stop() {
-    let lab = VolumeLab::new();
+fn forced_rollback_is_undone_if_a_service_fails_to_stop(rules: Rules) {
+    let lab = VolumeLab::under(rules);
     lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
     lab.ok(0, "snapshot create data one");
     lab.fill("data", 2);
@@ -185,9 +184,8 @@ fn forced_rollback_is_undone_if_a_service_fails_to_stop() {
     assert_eq!((lab.copies("data"), lab.size_and_fill("data").1), (disks, 2));
 }
 
-#[test]
-fn low_level_commands_leave_the_last_copy_of_a_created_volume_alone() {
-    let mut lab = VolumeLab::new();
+fn low_level_commands_leave_the_last_copy_of_a_created_volume_alone(rules: Rules) {
+    let mut lab = VolumeLab::under(rules);
     lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
     lab.kill(1);
     lab.wait_for_output(0, "status", "up to date on [ alpha ]");
@@ -205,3 +203,8 @@ fn low_level_commands_leave_the_last_copy_of_a_created_volume_alone() {
     lab.ok(0, "cluster destroy --force --confirm lab");
     assert!(before[0] == 7 && std::fs::read(&disk).unwrap() == before);
 }
+
+under_both_rules!(
+    forced_rollback_is_undone_if_a_service_fails_to_stop,
+    low_level_commands_leave_the_last_copy_of_a_created_volume_alone
+);

@@ -3,24 +3,23 @@
 use crate::harness::cluster::peer;
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
-use crate::volume_lab::{NAMES, VolumeLab};
+use crate::volume_lab::{NAMES, Rules, VolumeLab, under_both_rules};
 use shimai::model::state::DiskState;
 use std::fs;
 
 const MIB: u64 = 1 << 20;
 
 /// Returns a cluster with the volume `data` on alpha and bravo, whose first MiB is filled with 7.
-fn lab_with_volume() -> VolumeLab {
-    let lab = VolumeLab::new();
+fn lab_with_volume(rules: Rules) -> VolumeLab {
+    let lab = VolumeLab::under(rules);
     lab.ok(2, "volume create data --size 8M --nodes alpha,bravo");
     lab.fill("data", 7);
     lab.wait_until_idle();
     lab
 }
 
-#[test]
-fn created_volume_is_served_over_tls_without_a_resync_and_fails_over() {
-    let mut lab = VolumeLab::new();
+fn created_volume_is_served_over_tls_without_a_resync_and_fails_over(rules: Rules) {
+    let mut lab = VolumeLab::under(rules);
     let output = lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
     assert!(output.contains("nbd+unix:///data"), "{output}");
     lab.wait_until_idle();
@@ -40,16 +39,19 @@ fn created_volume_is_served_over_tls_without_a_resync_and_fails_over() {
     assert_eq!(lab.size_and_fill("data"), (8 * MIB, 8));
 }
 
-#[test]
-fn options_and_size_change_while_a_client_stays_connected() {
-    let lab = lab_with_volume();
+fn options_and_size_change_while_a_client_stays_connected(rules: Rules) {
+    let lab = lab_with_volume(rules);
     let mut client = lab.open(lab.primary("data"), "data");
-    lab.ok(2, "volume set data protocol=B");
-    for side in 0..2 {
-        until("the option applies", WAIT_TIMEOUT, || {
-            let status = lab.status(side, "data")?;
-            if peer(&status).protocol == Some('B') { Ok(()) } else { Err(format!("{status:?}")) }
-        });
+    lab.ok(2, "volume set data ping-int=7");
+    // Only a pair has protocol B.
+    if rules == Rules::Pair {
+        lab.ok(2, "volume set data protocol=B");
+        for side in 0..2 {
+            until("the option applies", WAIT_TIMEOUT, || {
+                let status = lab.status(side, "data")?;
+                if peer(&status).protocol == Some('B') { Ok(()) } else { Err(format!("{status:?}")) }
+            });
+        }
     }
     lab.ok(2, "volume grow data --size 16M");
     client.write(0, &[7; 4096]).unwrap();
@@ -60,9 +62,8 @@ fn options_and_size_change_while_a_client_stays_connected() {
     assert!(lab.refused(lab.primary("data"), "resize data --size 12M").contains("volume grow data"));
 }
 
-#[test]
-fn create_warns_if_a_firewall_blocks_the_link() {
-    let lab = VolumeLab::new();
+fn create_warns_if_a_firewall_blocks_the_link(rules: Rules) {
+    let lab = VolumeLab::under(rules);
     (0..2).for_each(|side| lab.network.drop_at(side, &["-p", "tcp", "--dport", "17000"]));
     let output = lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
     assert!(output.contains("check that TCP port 17000 is open"), "{output}");
@@ -72,9 +73,8 @@ fn create_warns_if_a_firewall_blocks_the_link() {
     lab.assert_copies_equal("data");
 }
 
-#[test]
-fn errors_in_the_configuration_file_do_not_affect_a_volume() {
-    let mut lab = lab_with_volume();
+fn errors_in_the_configuration_file_do_not_affect_a_volume(rules: Rules) {
+    let mut lab = lab_with_volume(rules);
     let secondary = 1 - lab.primary("data");
     lab.kill(secondary);
     fs::write(lab.node(secondary).config(), "resource {").unwrap();
@@ -83,9 +83,8 @@ fn errors_in_the_configuration_file_do_not_affect_a_volume() {
     assert_eq!(lab.status(secondary, "data").unwrap().volumes[0].disk, DiskState::UpToDate);
 }
 
-#[test]
-fn missing_disk_is_not_recreated_until_it_is_replaced() {
-    let mut lab = lab_with_volume();
+fn missing_disk_is_not_recreated_until_it_is_replaced(rules: Rules) {
+    let mut lab = lab_with_volume(rules);
     let secondary = 1 - lab.primary("data");
     let old = lab.copies("data").remove(secondary);
     lab.kill(secondary);
@@ -100,9 +99,8 @@ fn missing_disk_is_not_recreated_until_it_is_replaced() {
     assert_eq!(lab.size_and_fill("data"), (8 * MIB, 7));
 }
 
-#[test]
-fn replaced_node_refills_its_copy() {
-    let mut lab = lab_with_volume();
+fn replaced_node_refills_its_copy(rules: Rules) {
+    let mut lab = lab_with_volume(rules);
     let lost = lab.primary("data");
     lab.kill(lost);
     lab.fill("data", 8);
@@ -118,9 +116,8 @@ fn replaced_node_refills_its_copy() {
     assert_eq!(lab.size_and_fill("data"), (8 * MIB, 8));
 }
 
-#[test]
-fn disk_of_the_primary_is_replaced_after_the_other_copy_has_taken_over() {
-    let lab = lab_with_volume();
+fn disk_of_the_primary_is_replaced_after_the_other_copy_has_taken_over(rules: Rules) {
+    let lab = lab_with_volume(rules);
     let primary = lab.primary("data");
     lab.ok(2, &format!("volume replace-disk data {}", NAMES[primary]));
     lab.wait_until_idle();
@@ -128,9 +125,8 @@ fn disk_of_the_primary_is_replaced_after_the_other_copy_has_taken_over() {
     assert_eq!(lab.size_and_fill("data"), (8 * MIB, 7));
 }
 
-#[test]
-fn node_that_lost_only_its_log_waits_for_an_unmounted_pool() {
-    let mut lab = VolumeLab::new();
+fn node_that_lost_only_its_log_waits_for_an_unmounted_pool(rules: Rules) {
+    let mut lab = VolumeLab::under(rules);
     let [pool, away] = ["pool", "away"].map(|name| lab.scratch().join(name));
     lab.ok(2, &format!("pool create files --dir {}", pool.display()));
     lab.ok(2, "volume create data --size 8M --pool files --nodes alpha,bravo");
@@ -147,22 +143,23 @@ fn node_that_lost_only_its_log_waits_for_an_unmounted_pool() {
     assert_eq!(lab.copies("data"), copies);
 }
 
-#[test]
-fn another_node_takes_over_the_copy_of_a_node_that_has_left() {
-    let mut lab = lab_with_volume();
+fn another_node_takes_over_the_copy_of_a_node_that_has_left(rules: Rules) {
+    let mut lab = lab_with_volume(rules);
     lab.kill(1);
     lab.wait_for_members();
     lab.fill("data", 8);
     lab.ok(2, "cluster leave bravo --force");
-    lab.ok(2, "volume replace-disk data charlie");
+    match rules {
+        Rules::Pair => lab.ok(2, "volume replace-disk data charlie"),
+        Rules::MultiCopy => lab.ok(2, "volume replace-copy data bravo charlie"),
+    };
     lab.wait_until_idle();
     lab.assert_copies_equal("data");
     assert_eq!(lab.size_and_fill("data"), (8 * MIB, 8));
 }
 
-#[test]
-fn node_that_was_down_during_a_delete_removes_its_copy_later() {
-    let mut lab = lab_with_volume();
+fn node_that_was_down_during_a_delete_removes_its_copy_later(rules: Rules) {
+    let mut lab = lab_with_volume(rules);
     lab.kill(1);
     lab.wait_for_members();
     lab.ok(2, "volume delete data --yes");
@@ -175,9 +172,8 @@ fn node_that_was_down_during_a_delete_removes_its_copy_later() {
     assert_eq!(lab.size_and_fill("data"), (4 * MIB, 0));
 }
 
-#[test]
-fn volume_can_be_promoted_alone_without_quorum() {
-    let mut lab = lab_with_volume();
+fn volume_can_be_promoted_alone_without_quorum(rules: Rules) {
+    let mut lab = lab_with_volume(rules);
     (1..3).for_each(|side| lab.kill(side));
     lab.wait_for_output(0, "cluster promote data --alone bravo charlie", "outside the cluster");
     assert_eq!(lab.size_and_fill("data"), (8 * MIB, 7));
@@ -188,9 +184,8 @@ fn volume_can_be_promoted_alone_without_quorum() {
     assert_eq!(lab.size_and_fill("data"), (8 * MIB, 7));
 }
 
-#[test]
-fn node_that_missed_the_end_of_a_rollback_warns_when_it_is_promoted_alone() {
-    let mut lab = VolumeLab::with_crash_point(Some("trace"));
+fn node_that_missed_the_end_of_a_rollback_warns_when_it_is_promoted_alone(rules: Rules) {
+    let mut lab = VolumeLab::with_crash_point(Some("trace")).with_rules(rules);
     lab.ok(2, "volume create data --size 8M --nodes alpha,bravo");
     lab.ok(2, "snapshot create data empty");
     lab.fill("data", 7);
@@ -210,9 +205,8 @@ fn node_that_missed_the_end_of_a_rollback_warns_when_it_is_promoted_alone() {
     until("alpha learns the outcome", WAIT_TIMEOUT, || if marker.exists() { Err("it has not") } else { Ok(()) });
 }
 
-#[test]
-fn disk_that_a_rollback_has_made_a_snapshot_is_not_promoted_alone() {
-    let mut lab = lab_with_volume();
+fn disk_that_a_rollback_has_made_a_snapshot_is_not_promoted_alone(rules: Rules) {
+    let mut lab = lab_with_volume(rules);
     let definition = lab.node(0).dir.join("state/volumes/data.res");
     let old = fs::read(&definition).unwrap();
     lab.ok(2, "snapshot create data one");
@@ -224,3 +218,19 @@ fn disk_that_a_rollback_has_made_a_snapshot_is_not_promoted_alone() {
     fs::write(&definition, old).unwrap();
     lab.wait_for_output(0, "cluster promote data --alone bravo charlie", "has old data");
 }
+
+under_both_rules!(
+    created_volume_is_served_over_tls_without_a_resync_and_fails_over,
+    options_and_size_change_while_a_client_stays_connected,
+    create_warns_if_a_firewall_blocks_the_link,
+    errors_in_the_configuration_file_do_not_affect_a_volume,
+    missing_disk_is_not_recreated_until_it_is_replaced,
+    replaced_node_refills_its_copy,
+    disk_of_the_primary_is_replaced_after_the_other_copy_has_taken_over,
+    node_that_lost_only_its_log_waits_for_an_unmounted_pool,
+    another_node_takes_over_the_copy_of_a_node_that_has_left,
+    node_that_was_down_during_a_delete_removes_its_copy_later,
+    volume_can_be_promoted_alone_without_quorum,
+    node_that_missed_the_end_of_a_rollback_warns_when_it_is_promoted_alone,
+    disk_that_a_rollback_has_made_a_snapshot_is_not_promoted_alone
+);

@@ -1,0 +1,165 @@
+//! Volume commands while a node with a copy is down, and the return of that node.
+
+use crate::volume_lab::{Rules, VolumeLab, under_both_rules};
+use nix::sys::signal::Signal;
+use std::path::Path;
+
+const MIB: u64 = 1 << 20;
+
+/// Creates a volume of 4 MiB that is filled with 2, and whose snapshot `one` is filled with 1.
+fn create_with_snapshot(lab: &VolumeLab, name: &str, nodes: &str) {
+    lab.ok(0, &format!("volume create {name} --size 4M --nodes {nodes}"));
+    lab.fill(name, 1);
+    lab.wait_until_idle();
+    lab.ok(0, &format!("snapshot create {name} one"));
+    lab.fill(name, 2);
+}
+
+fn lose(lab: &mut VolumeLab, side: usize) {
+    lab.kill(side);
+    lab.wait_for_members();
+}
+
+fn bravo_catches_up(mut lab: VolumeLab, nodes: &str) {
+    ["grown", "back"].into_iter().for_each(|name| create_with_snapshot(&lab, name, nodes));
+    lose(&mut lab, 1);
+    for line in [
+        "volume grow grown --size 8M",
+        "snapshot rollback back one --yes",
+        &format!("volume create new --size 2M --nodes {nodes}"),
+        "volume grow new --size 6M",
+        &format!("volume clone grown@one clone --nodes {nodes}"),
+    ] {
+        let output = lab.ok(0, line);
+        assert!(output.contains("on bravo catches up"), "{line}: {output}");
+    }
+    lab.fill("new", 3);
+    lab.open(lab.primary("grown"), "grown").write(7 * MIB, &[4; 4096]).unwrap();
+    lab.start(1, None);
+    lab.wait_for_members();
+    lab.wait_until_idle();
+    let expected = [("grown", 8, 2), ("back", 4, 1), ("new", 6, 3), ("clone", 4, 1)];
+    expected.iter().for_each(|(name, ..)| lab.assert_copies_equal(name));
+    assert_eq!(lab.pool_files(1).len(), 6, "bravo has four copies and two snapshots");
+    lose(&mut lab, 0);
+    for (name, size, byte) in expected {
+        assert_eq!(lab.size_and_fill(name), (size * MIB, byte), "{name}");
+    }
+    assert_eq!(lab.open(lab.primary("grown"), "grown").read(7 * MIB, 4096).unwrap()[0], 4);
+}
+
+fn absent_copy_catches_up_with_a_create_grow_clone_and_rollback(rules: Rules) {
+    bravo_catches_up(VolumeLab::under(rules), "alpha,bravo");
+}
+
+#[test]
+fn third_copy_catches_up_with_a_create_grow_clone_and_rollback() {
+    bravo_catches_up(VolumeLab::new(), "alpha,bravo,charlie");
+}
+
+/// The replicas of a frozen daemon keep their old size, data and rules.
+fn frozen_node_catches_up_although_it_still_runs_the_volumes(rules: Rules) {
+    let lab = VolumeLab::under(rules);
+    let expected = [("grown", 8, 2), ("back", 4, 1), ("wider", 4, 2)];
+    expected.iter().for_each(|(name, ..)| create_with_snapshot(&lab, name, "alpha,bravo"));
+    lab.node(1).signal(Signal::SIGSTOP);
+    lab.wait_for_output(0, "status", "Online: [ alpha charlie ]");
+    lab.ok(0, "volume grow grown --size 8M");
+    lab.ok(0, "snapshot rollback back one --yes --force");
+    let output = lab.ok(0, "volume add-copy wider charlie");
+    assert_eq!(output.contains("multi-copy rules"), rules == Rules::Pair, "{output}");
+    lab.node(1).signal(Signal::SIGCONT);
+    lab.wait_for_members();
+    lab.wait_until_idle();
+    for (name, size, byte) in expected {
+        lab.assert_copies_equal(name);
+        assert_eq!(lab.size_and_fill(name), (size * MIB, byte), "{name}");
+    }
+}
+
+fn copy_that_missed_a_rollback_is_neither_served_nor_deleted_while_it_is_the_last(rules: Rules) {
+    let mut lab = VolumeLab::under(rules);
+    create_with_snapshot(&lab, "data", "alpha,bravo");
+    let old = lab.copies("data").remove(1);
+    lose(&mut lab, 1);
+    lab.ok(2, "snapshot rollback data one --yes --force");
+    lab.kill(0);
+    // The log lists alpha as online until bravo has restored the quorum.
+    lab.start(1, None);
+    lab.wait_for_output(2, "volume show data", "has old data");
+    lab.refused(1, "primary --force data");
+    assert!(lab.status(1, "data").is_err() && old.exists());
+    lab.start(0, None);
+    lab.wait_until_idle();
+    lab.assert_copies_equal("data");
+    assert!(lab.size_and_fill("data").1 == 1 && !old.exists());
+}
+
+#[test]
+fn writes_made_alone_after_a_missed_rollback_are_kept_for_the_operator() {
+    let mut lab = VolumeLab::new();
+    create_with_snapshot(&lab, "data", "alpha,bravo");
+    let old = lab.copies("data").remove(1);
+    lose(&mut lab, 1);
+    lab.ok(2, "snapshot rollback data one --yes --force");
+    [0, 2].into_iter().for_each(|side| lab.kill(side));
+    lab.start(1, None);
+    lab.wait_for_output(1, "cluster promote data --alone alpha charlie", "outside the cluster");
+    lab.fill("data", 9);
+    lab.ok(1, "cluster resume");
+    [0, 2].into_iter().for_each(|side| lab.start(side, None));
+    lab.wait_for_output(2, "volume show data", "was promoted outside the cluster");
+    assert_eq!((lab.size_and_fill("data").1, std::fs::read(old).unwrap()[0]), (1, 9));
+    lab.ok(2, "volume replace-disk data bravo");
+    lab.wait_until_idle();
+    lab.assert_copies_equal("data");
+}
+
+#[test]
+fn pair_is_converted_without_its_crashed_primary_and_back_with_it() {
+    let mut lab = VolumeLab::new();
+    create_with_snapshot(&lab, "data", "alpha,bravo");
+    let (lost, disks) = (lab.primary("data"), lab.copies("data"));
+    lose(&mut lab, lost);
+    assert!(lab.ok(2, "volume convert data --multi-copy").contains("multi-copy rules"));
+    lab.fill("data", 3);
+    lab.start(lost, None);
+    lab.wait_until_idle();
+    lab.assert_copies_equal("data");
+    lab.wait_for_output(2, "volume convert data --two-copy", "two-copy rules again");
+    lab.wait_until_idle();
+    assert_eq!((lab.size_and_fill("data").1, lab.copies("data")), (3, disks));
+}
+
+fn survivor_of_two_nodes_grows_and_creates_volumes(rules: Rules) {
+    let mut lab = VolumeLab::with_nodes(2).with_rules(rules);
+    let agents = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tools").display().to_string();
+    for side in 0..2 {
+        lab.kill(side);
+        lab.nodes[side].environment.push(("SHIMAI_FENCE_AGENTS", agents.clone()));
+        lab.start(side, None);
+    }
+    lab.wait_for_members();
+    let dir = lab.scratch().display();
+    lab.ok(0, &format!("stonith create switch fence_lab switches-power=yes pcmk_host_list=alpha,bravo folder={dir}"));
+    lab.ok(0, "property set stonith-enabled=true");
+    create_with_snapshot(&lab, "data", "alpha,bravo");
+    (0..2).for_each(|side| lab.wait_for_output(side, "quorum explain", "fences it and continues alone"));
+    let lost = lab.primary("data");
+    lose(&mut lab, lost);
+    assert_eq!(lab.size_and_fill("data").1, 2);
+    lab.ok(1 - lost, "volume grow data --size 8M");
+    lab.ok(1 - lost, "volume create new --size 2M");
+    lab.fill("new", 3);
+    lab.start(lost, None);
+    lab.wait_for_members();
+    lab.wait_until_idle();
+    ["data", "new"].into_iter().for_each(|name| lab.assert_copies_equal(name));
+}
+
+under_both_rules!(
+    absent_copy_catches_up_with_a_create_grow_clone_and_rollback,
+    frozen_node_catches_up_although_it_still_runs_the_volumes,
+    copy_that_missed_a_rollback_is_neither_served_nor_deleted_while_it_is_the_last,
+    survivor_of_two_nodes_grows_and_creates_volumes,
+);
