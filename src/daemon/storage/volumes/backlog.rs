@@ -11,6 +11,7 @@ use super::{VolumeError, files, lock, start};
 use crate::cluster::catalog::{self, Disk, StepResult};
 use crate::cluster::state::ClusterState;
 use crate::daemon::storage::pools::{PoolError, PoolStorage, disk_bytes};
+use crate::daemon::storage::probe::probe;
 use crate::engine::offline::{MetadataLocation, check_resize};
 use crate::metadata::layout::Placement;
 use crate::model::state::ConnectionState;
@@ -48,7 +49,7 @@ pub(super) async fn prepare(
 /// Succeeds once the disk with the data from before a rollback is no longer needed.
 pub(super) async fn release_old_disk(task: &VolumeTask, state: &ClusterState, disk: Disk) -> Result<(), Unfinished> {
     confirm_stopped(&task.node, state, &task.name).await?;
-    check_is_dispensable(task, state, disk).map_err(Unfinished::Failed)
+    check_is_dispensable(task, state, disk).await.map_err(Unfinished::Failed)
 }
 
 /// Has the Primary overwrite a disk whose generation is from the time as a pair.
@@ -57,7 +58,7 @@ pub(super) async fn invalidate(task: &VolumeTask, state: &ClusterState, disk: Di
     if catalog::is_filled(state, &task.name, task.node.name()) {
         return Ok(());
     }
-    check_is_dispensable(task, state, disk)?;
+    check_is_dispensable(task, state, disk).await?;
     let running = task.node.find(&task.name).ok_or(Unfinished::Waiting)?;
     let begun = timeout(INVALIDATE_TIMEOUT, running.command(Command::Invalidate { volume: 0 })).await;
     begun.map_err(|_| Unfinished::Waiting)??;
@@ -65,12 +66,23 @@ pub(super) async fn invalidate(task: &VolumeTask, state: &ClusterState, disk: Di
 }
 
 /// Fails if the old data may be all that is left, or has writes that the cluster does not know of.
-fn check_is_dispensable(task: &VolumeTask, state: &ClusterState, Disk { path, .. }: Disk) -> Result<(), VolumeError> {
+async fn check_is_dispensable(
+    task: &VolumeTask,
+    state: &ClusterState,
+    Disk { path, .. }: Disk,
+) -> Result<(), VolumeError> {
     let name = task.name.clone();
     if files::was_promoted_alone(task.node.state_dir(), own_minor(task, state)?) {
         return Err(VolumeError::WrittenAlone { path, name, node: task.node.name().to_owned() });
     }
-    if catalog::has_good_copy(state, &name) { Ok(()) } else { Err(VolumeError::OldDataKept { path, name }) }
+    // The log lists a lost node as online for a while, so the Primary itself must reply.
+    let (manager, primary) = (task.manager()?, catalog::holder(state, &name));
+    if let Some(primary) = primary.filter(|_| catalog::has_good_copy(state, &name))
+        && probe(&manager, primary, &name).await.is_ok_and(|it| it.is_serving)
+    {
+        return Ok(());
+    }
+    Err(VolumeError::OldDataKept { path, name })
 }
 
 fn own_minor(task: &VolumeTask, state: &ClusterState) -> Result<u32, VolumeError> {

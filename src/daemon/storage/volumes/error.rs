@@ -24,7 +24,7 @@ pub(super) enum VolumeError {
     Pool(#[from] PoolError),
     #[error(transparent)]
     Transfer(#[from] TransferError),
-    #[error("{path} has old data, which stays until a copy of {name} is online and in sync")]
+    #[error("{path} has old data, which stays until another node serves {name}")]
     OldDataKept { path: String, name: String },
     #[error(
         "{path} has old data, and was promoted outside the cluster; copy out what you need, and run `shimai volume replace-disk {name} {node}`"
