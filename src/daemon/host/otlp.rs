@@ -1,5 +1,6 @@
 //! The address of an OpenTelemetry collector, and the request that delivers metrics to it.
 
+use anyhow::{Context, ensure};
 use hyper::client::conn::http1;
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Request, Uri};

@@ -240,7 +240,7 @@ async fn prepare_successor(node: &Node, program: &Path, deadline: Instant) -> Re
         let name = running.name();
         let status = tokio::time::timeout(STEP_TIMEOUT, running.status()).await;
         let is_primary = status.map_err(|_| refusal("a resource does not respond", None))??.role == Role::Primary;
-        let configuration = node.resumptions.configuration_of(name).filter(|_| node.has_grants(name).is_none());
+        let configuration = node.predecessors.configuration_of(name).filter(|_| node.has_grants(name).is_none());
         resources.insert(name.to_owned(), HandedResource { configuration, is_primary });
     }
     // systemd has sent SIGTERM meanwhile, and would be left with a running successor.

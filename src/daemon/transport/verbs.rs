@@ -65,7 +65,7 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
         Verb::Cluster => cluster::perform(node, request, out).await?,
         Verb::AgentTool => cluster::reply_to_tool(node, request, out).await?,
         Verb::Primary if request.options.force && cluster::is_managed(node, request.resource.as_deref()).await => {
-            crate::daemon::service::force(node, request, out).await?;
+            crate::daemon::service::force::force(node, request, out).await?;
         }
         Verb::Up => operate::up(node, request, out).await?,
         Verb::Down => operate::down(node, request, out).await?,
