@@ -183,8 +183,8 @@ impl Manager {
                 self.check_volumes(&written, &mut change, is_forced).await?;
                 let is_same = state.revision() > 0 && commands::is_same_configuration(&written, &change.configuration);
                 let is_changed = !is_same || !change.reports.is_empty();
+                self.check_change(state.revision(), &change)?;
                 if commands::is_dry_run(arguments) {
-                    self.check_change(state.revision(), &change)?;
                     return Ok(self.dry_run_reply(&written, change, is_changed));
                 }
                 self.announce_stops(&mut change);
@@ -254,6 +254,7 @@ impl Manager {
             let mut configuration = effective::written(&state);
             edit(&mut configuration);
             let change = ConfigurationChange { configuration, ..ConfigurationChange::default() };
+            self.check_change(state.revision(), &change).map_err(|failure| failure.error)?;
             match self.write(state.revision(), &change, &[message.to_owned()], by).await {
                 Err(AdminError::Refused(Refusal::Revision { .. })) => {}
                 written => return written,
@@ -262,19 +263,19 @@ impl Manager {
         Err(AdminError::Busy)
     }
 
-    fn check_change(&self, from: u64, change: &ConfigurationChange) -> Result<(), AdminError> {
+    fn check_change(&self, from: u64, change: &ConfigurationChange) -> Result<(), AdminFailure> {
         let state = self.consensus.latest();
         // A change that is based on an older revision is refused anyway, and then made again.
         if let Some(before) = state.configuration().filter(|_| state.revision() == from) {
             shimai_cluster::catalog::check_volumes_are_kept(state.catalog(), before, &change.configuration)
-                .map_err(AdminError::Unfit)?;
+                .map_err(|why| AdminFailure::new(ErrorKind::InUse, why))?;
             shimai_cluster::catalog::check_configuration(&state, &change.configuration, now()).map_err(|error| {
                 let next = error.next.as_deref().unwrap_or("volume list");
-                AdminError::Unfit(format!("{error} (next: shimai {next})"))
+                AdminFailure::new(error.kind(), format!("{error} (next: shimai {next})"))
             })?;
         }
         limits::check_change(state.configuration(), &change.configuration)
-            .map_err(|excess| AdminError::Unfit(excess.to_string()))
+            .map_err(|excess| AdminFailure::new(ErrorKind::NoSpace, excess))
     }
 
     async fn write(
@@ -284,7 +285,6 @@ impl Manager {
         arguments: &[String],
         by: &str,
     ) -> Result<(), AdminError> {
-        self.check_change(from, change)?;
         let revision = Revision {
             number: 0,
             at: now(),

@@ -156,7 +156,7 @@ impl Manager {
         let (reply, outcome) = oneshot::channel();
         let _ = self.requests.send(MemberRequest::ConfirmPeerOff { reply });
         if let Ok(Ok(Err(why))) = tokio::time::timeout(ELECTION_TIMEOUT, outcome).await {
-            return Err(AdminError::Unfit(why));
+            return Err(AdminError::Unfit(why.to_string()));
         }
         let mut quorum = self.consensus().has_quorum();
         let leads = tokio::time::timeout(ELECTION_TIMEOUT, quorum.wait_for(|has_quorum| *has_quorum)).await.is_ok();

@@ -58,7 +58,7 @@ use fencing::agents::FenceAgents;
 use fencing::service::FencingService;
 pub use identity::exports as export_tls;
 pub use member::message::ROLLOUT;
-use member::{ControllerThread, MemberContext, MemberRequest, MemberTask};
+use member::{ControllerThread, MemberContext, MemberRequest, MemberTask, RequestRefusal};
 pub use reply::{AdminFailure, AdminReply};
 use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
 use shimai_cluster::controller::{FORCE_TIMEOUT, Resumption};
@@ -250,10 +250,10 @@ impl Manager {
         loop {
             let (reply, outcome) = oneshot::channel();
             let _ = self.requests.send(MemberRequest::Force { resource: resource.to_owned(), reply });
-            match outcome.await.unwrap_or_else(|_| Err("the manager has stopped".into())) {
+            match outcome.await.unwrap_or(Err(RequestRefusal::Stopped)) {
                 // The disk was only just marked good, or an election may be in progress.
                 Err(_) if attempts < FORCE_ATTEMPTS => tokio::time::sleep(FORCE_RETRY_DELAY).await,
-                outcome => return outcome.map_err(AdminError::Unfit),
+                outcome => return outcome.map_err(|why| AdminError::Unfit(why.to_string())),
             }
             attempts += 1;
         }

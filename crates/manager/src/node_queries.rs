@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::agents::{AgentHost, DescribeError};
-use super::consensus::MemberCall;
+use super::consensus::{CallError, MemberCall};
 use super::fencing::agents::{AgentError, FenceAgents};
 use super::member::message;
 use super::status::has_recent_contact;
@@ -62,6 +62,17 @@ impl fmt::Display for Leftovers {
     }
 }
 
+/// Why a node has not answered a query.
+#[derive(Debug, thiserror::Error)]
+enum QueryError {
+    #[error("member {node} is unreachable")]
+    Unreachable { node: String },
+    #[error("{node} did not reply: {error}")]
+    NoReply { node: String, error: CallError },
+    #[error(transparent)]
+    Message(#[from] message::MessageError),
+}
+
 /// Handles a member's query in a separate task.
 pub(super) fn handle_query(call: MemberCall, host: &Arc<AgentHost>, devices: &FenceAgents) {
     let (host, devices) = (Arc::clone(host), devices.clone());
@@ -72,7 +83,7 @@ pub(super) fn handle_query(call: MemberCall, host: &Arc<AgentHost>, devices: &Fe
             Ok(MachineQuery::Leftovers(monitor_call)) => {
                 call.answer(message::encode(&host.traces(*monitor_call).await))
             }
-            Err(why) => call.refuse(why),
+            Err(why) => call.refuse(why.to_string()),
         }
     });
 }
@@ -133,7 +144,7 @@ impl Manager {
         for node in self.queried_nodes() {
             match self.query_node::<Vec<String>>(&node, &MachineQuery::Agents).await {
                 Ok(found) => names.extend(found),
-                Err(why) => silent.push(why),
+                Err(why) => silent.push(why.to_string()),
             }
         }
         names.retain(|name| name.to_lowercase().contains(&part.to_lowercase()));
@@ -170,12 +181,13 @@ impl Manager {
         names
     }
 
-    async fn query_node<T: DeserializeOwned>(&self, node: &str, query: &MachineQuery) -> Result<T, String> {
+    async fn query_node<T: DeserializeOwned>(&self, node: &str, query: &MachineQuery) -> Result<T, QueryError> {
         if !self.consensus.members().get(node).is_some_and(|member| has_recent_contact(clock::now(), member)) {
-            return Err(format!("member {node} is unreachable"));
+            return Err(QueryError::Unreachable { node: node.into() });
         }
         let reply = self.consensus.call(node, message::NODE_QUERY, message::encode(query), REPLY_TIMEOUT).await;
-        message::decode(&reply.map_err(|error| format!("{node} did not reply: {error}"))?)
+        message::decode(&reply.map_err(|error| QueryError::NoReply { node: node.into(), error })?)
+            .map_err(QueryError::from)
     }
 }
 

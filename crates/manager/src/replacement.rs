@@ -20,6 +20,14 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shortest watchdog timeout that leaves the next daemon time to start and to get quorum.
 const WATCHDOG_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
+/// A member that has not said which daemons are being replaced.
+#[derive(Debug, thiserror::Error)]
+#[error("the member {member} is unreachable, or too old to wait for this node: {why}")]
+struct SilentMember {
+    member: String,
+    why: message::MessageError,
+}
+
 impl Manager {
     /// Checks that the cluster can wait for this node's next daemon.
     ///
@@ -32,7 +40,7 @@ impl Manager {
         {
             return Err("this node has no quorum, or has not joined the cluster yet".into());
         }
-        if let Some(other) = self.replaced_nodes().await?.first() {
+        if let Some(other) = self.replaced_nodes().await.map_err(|error| error.to_string())?.first() {
             return Err(format!("the daemon of {other} is being replaced"));
         }
         let members = self.consensus.members();
@@ -125,7 +133,7 @@ impl Manager {
     }
 
     /// The nodes that any member is waiting for. Any member may become the leader, so all must know the protocol.
-    async fn replaced_nodes(&self) -> Result<Vec<String>, String> {
+    async fn replaced_nodes(&self) -> Result<Vec<String>, SilentMember> {
         let mut nodes = Vec::new();
         for member in self.consensus.members().keys() {
             nodes.append(&mut self.replaced_nodes_at(member).await?);
@@ -133,10 +141,10 @@ impl Manager {
         Ok(nodes)
     }
 
-    async fn replaced_nodes_at(&self, member: &str) -> Result<Vec<String>, String> {
+    async fn replaced_nodes_at(&self, member: &str) -> Result<Vec<String>, SilentMember> {
         let reply = self.consensus.call(member, message::REPLACEMENTS, Vec::new(), message::QUICK_REPLY_TIMEOUT).await;
-        let nodes = reply.map_err(|error| error.to_string()).and_then(|body| message::decode(&body));
-        nodes.map_err(|why| format!("the member {member} is unreachable, or too old to wait for this node: {why}"))
+        let nodes = reply.map_err(message::MessageError::from).and_then(|body| message::decode(&body));
+        nodes.map_err(|why| SilentMember { member: member.into(), why })
     }
 
     fn begin_step(&self, step: ReplacementStep) {

@@ -132,7 +132,7 @@ impl Manager {
             return idle("there is no leader; `shimai quorum status` lists the missing members".into());
         };
         let reply = self.consensus().call(&leader, message::WORK, Vec::new(), message::QUICK_REPLY_TIMEOUT).await;
-        let work = reply.map_err(|error| error.to_string()).and_then(|body| message::decode(&body));
+        let work = reply.map_err(message::MessageError::from).and_then(|body| message::decode(&body));
         work.unwrap_or_else(|why| idle(format!("the leader {leader} did not report its activity: {why}")))
     }
 

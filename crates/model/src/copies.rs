@@ -85,12 +85,6 @@ impl CopySet {
     /// If it has too many hosts or copies, no copy, a node id that is above 31 or used twice, a site
     /// without a copy, or a minimum above the copies of its site.
     pub fn check(&self) -> Result<(), String> {
-        self.check_size()?;
-        self.check_node_ids()?;
-        self.check_sites()
-    }
-
-    fn check_size(&self) -> Result<(), String> {
         let (hosts, copies) = (self.hosts.len(), self.copies().count());
         let is_replacing = self.copies().any(|(_, host)| host.replaced_by.is_some());
         if hosts > HOSTS_MAX {
@@ -99,10 +93,7 @@ impl CopySet {
         if copies > COPIES_MAX + usize::from(is_replacing) {
             return Err(format!("the volume would have {copies} copies, and the limit is {COPIES_MAX}"));
         }
-        Ok(())
-    }
 
-    fn check_node_ids(&self) -> Result<(), String> {
         let mut owners = BTreeMap::new();
         for (node, host) in &self.hosts {
             let id = host.node_id;
@@ -113,10 +104,7 @@ impl CopySet {
                 return Err(format!("{other} and {node} both have node-id {id}; give each host its own"));
             }
         }
-        Ok(())
-    }
 
-    fn check_sites(&self) -> Result<(), String> {
         let copies_in = |site: u8| self.copies().filter(|(_, host)| host.site == site).count();
         if let Some((node, _)) = self.hosts.iter().find(|(_, host)| copies_in(host.site) == 0) {
             return Err(format!("{node} has no disk, and no connection with protocol C to a host that has one"));

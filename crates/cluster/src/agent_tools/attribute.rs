@@ -1,5 +1,6 @@
 //! `crm_attribute`, `crm_master` and `attrd_updater`.
 
+use super::error::UsageError;
 use super::options::{self, TakesValue, ToolOption};
 use super::{AttributeScope, BasicInvocation, Invocation, OutputStyle, Query, ToolRequest};
 
@@ -85,21 +86,21 @@ impl AttributeOptions {
         self.value(Flag::Node)
     }
 
-    fn is_permanent(&self, default: bool) -> Result<bool, String> {
+    fn is_permanent(&self, default: bool) -> Result<bool, UsageError> {
         match self.value(Flag::Lifetime).as_deref() {
             None => Ok(default),
             Some("reboot") => Ok(false),
             Some("forever") => Ok(true),
-            Some(other) => Err(format!("--lifetime is reboot or forever, not {other:?}")),
+            Some(other) => Err(UsageError::Lifetime { other: other.into() }),
         }
     }
 }
 
 /// Parses a `crm_attribute` command line. The default command is a query.
-pub(super) fn parse_crm_attribute(arguments: &[String], instance: Option<&str>) -> Result<Invocation, String> {
+pub(super) fn parse_crm_attribute(arguments: &[String], instance: Option<&str>) -> Result<Invocation, UsageError> {
     let options = AttributeOptions::parse(arguments, ATTRIBUTE_OPTIONS)?;
     if options.has(Flag::Pattern) {
-        return Err("--pattern is not supported; name one attribute with --name".into());
+        return Err(UsageError::Pattern);
     }
     if options.has(Flag::Utilization) {
         return parse_utilization(&options);
@@ -107,7 +108,7 @@ pub(super) fn parse_crm_attribute(arguments: &[String], instance: Option<&str>) 
     let promotion = match (options.has(Flag::Promotion), options.value(Flag::Promotion).as_deref().or(instance)) {
         (false, _) => None,
         (true, Some(service)) => Some(format!("master-{service}")),
-        (true, None) => return Err("--promotion needs a resource name unless an agent calls it".into()),
+        (true, None) => return Err(UsageError::PromotionWithoutResource),
     };
     let section = options.value(Flag::Section);
     let is_node_attribute = promotion.is_some() || options.has(Flag::Node) || options.has(Flag::Lifetime);
@@ -118,15 +119,15 @@ pub(super) fn parse_crm_attribute(arguments: &[String], instance: Option<&str>) 
             AttributeScope::Node { name: options.node(), is_for_good: options.is_permanent(promotion.is_none())? }
         }
         None | Some("crm_config") => AttributeScope::Cluster,
-        Some(other) => return Err(format!("--type is nodes, status or crm_config, not {other:?}")),
+        Some(other) => return Err(UsageError::AttributeType { other: other.into() }),
     };
-    let name = promotion.or_else(|| options.value(Flag::Name)).ok_or("--name is missing")?;
+    let name = promotion.or_else(|| options.value(Flag::Name)).ok_or(UsageError::NoName)?;
     Ok(Invocation::Basic(build_request(&options, subject, name)))
 }
 
 /// Parses the options of `crm_attribute --utilization`.
-fn parse_utilization(options: &AttributeOptions) -> Result<Invocation, String> {
-    let (node, name) = (options.node(), options.value(Flag::Name).ok_or("--name is missing")?);
+fn parse_utilization(options: &AttributeOptions) -> Result<Invocation, UsageError> {
+    let (node, name) = (options.node(), options.value(Flag::Name).ok_or(UsageError::NoName)?);
     if options.has(Flag::Delete) || options.has(Flag::Update) {
         let value = options.value(Flag::Update).filter(|_| !options.has(Flag::Delete));
         return Ok(Invocation::Query(Query::SetCapacity { node, name, value }, OutputStyle::Silent));
@@ -136,12 +137,10 @@ fn parse_utilization(options: &AttributeOptions) -> Result<Invocation, String> {
 }
 
 /// Parses a `crm_master` command line. The default lifetime is `forever`.
-pub(super) fn parse_crm_master(arguments: &[String], instance: Option<&str>) -> Result<BasicInvocation, String> {
+pub(super) fn parse_crm_master(arguments: &[String], instance: Option<&str>) -> Result<BasicInvocation, UsageError> {
     let options = AttributeOptions::parse(arguments, MASTER_OPTIONS)?;
-    let service = options
-        .value(Flag::Resource)
-        .or_else(|| instance.map(str::to_owned))
-        .ok_or("no resource was named; use --resource")?;
+    let service =
+        options.value(Flag::Resource).or_else(|| instance.map(str::to_owned)).ok_or(UsageError::NoPromotedResource)?;
     let subject = AttributeScope::Node { name: options.node(), is_for_good: options.is_permanent(true)? };
     Ok(build_request(&options, subject, format!("master-{service}")))
 }
@@ -165,9 +164,9 @@ fn build_request(options: &AttributeOptions, subject: AttributeScope, name: Stri
 
 /// Parses an `attrd_updater` command line. The dampening delay is ignored: each change goes to the cluster log
 /// immediately.
-pub(super) fn parse_attrd_updater(arguments: &[String]) -> Result<BasicInvocation, String> {
+pub(super) fn parse_attrd_updater(arguments: &[String]) -> Result<BasicInvocation, UsageError> {
     let options = AttributeOptions::parse(arguments, UPDATER_OPTIONS)?;
-    let name = options.value(Flag::Name).ok_or("command requires --name argument")?;
+    let name = options.value(Flag::Name).ok_or(UsageError::NoUpdaterName)?;
     let subject = AttributeScope::Node { name: options.node(), is_for_good: false };
     let value = options.value(Flag::Update).or_else(|| options.value(Flag::UpdateBoth));
     if options.has(Flag::Query) {

@@ -1,5 +1,6 @@
 //! The command line of `cibadmin`. Only queries are supported.
 
+use super::error::UsageError;
 use super::options::{ParsedOptions, TakesValue, ToolOption};
 use super::{BasicInvocation, Invocation, OutputStyle, ToolRequest};
 
@@ -46,10 +47,10 @@ pub struct CibSelection {
     pub has_children: bool,
 }
 
-pub(super) fn parse(arguments: &[String]) -> Result<Invocation, String> {
+pub(super) fn parse(arguments: &[String]) -> Result<Invocation, UsageError> {
     let options = ParsedOptions::parse(arguments, OPTIONS)?;
     if !options.has(Flag::Query) {
-        return Err("only --query is supported; see shimai resource and shimai config".into());
+        return Err(UsageError::OnlyQuery);
     }
     let has_children = !options.has(Flag::NoChildren);
     let xpath = match (options.value(Flag::XPath), options.value(Flag::Scope).as_deref()) {
@@ -61,7 +62,7 @@ pub(super) fn parse(arguments: &[String]) -> Result<Invocation, String> {
         (None, Some(scope @ ("configuration" | "status"))) => format!("/cib/{scope}"),
         (None, Some(scope)) if SECTIONS.contains(&scope) => format!("/cib/configuration/{scope}"),
         (None, Some(scope)) => {
-            return Err(format!("--scope is configuration, status or one of {}, not {scope:?}", SECTIONS.join(", ")));
+            return Err(UsageError::Scope { scope: scope.to_owned(), sections: SECTIONS });
         }
     };
     Ok(Invocation::CibSelection(CibSelection { xpath, has_children }))

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::error::UsageError;
 use super::{
     BasicInvocation, CibSelection, OutputStyle, StatusFile, Tool, ToolOutput, attribute, cibadmin, exit, monitor, node,
     resource,
@@ -101,8 +102,8 @@ impl Invocation {
             Some(Tool::Cib) => cibadmin::parse(arguments),
             Some(Tool::Daemon) => node::parse_pacemakerd(arguments).map(Self::Basic),
             None if program == SIMULATE => monitor::parse_simulate(arguments),
-            None => Err(format!("shimai does not provide {program}")),
+            None => Err(UsageError::UnknownProgram { program: program.into() }),
         };
-        parsed.map_err(|message| ToolOutput::failed(message, exit::USAGE))
+        parsed.map_err(|error| ToolOutput::failed(error.to_string(), exit::USAGE))
     }
 }

@@ -8,6 +8,7 @@
 
 mod attribute;
 mod cibadmin;
+mod error;
 mod invocation;
 mod monitor;
 mod node;

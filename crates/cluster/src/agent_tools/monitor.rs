@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::error::UsageError;
 use super::options::{ParsedOptions, TakesValue, ToolOption};
 use super::{BasicInvocation, Invocation, OutputStyle, Query, ToolRequest};
 use crate::configuration::option_value::OptionValue;
@@ -61,7 +62,7 @@ pub struct StatusFile {
 }
 
 /// Parses the command-line arguments of `crm_mon`.
-pub(super) fn parse(arguments: &[String]) -> Result<Invocation, String> {
+pub(super) fn parse(arguments: &[String]) -> Result<Invocation, UsageError> {
     let options = ParsedOptions::parse(arguments, MONITOR_OPTIONS)?;
     let format = options.value(Flag::Format);
     let html_file = options.value(Flag::OutputFile).filter(|_| format.as_deref() == Some("html"));
@@ -70,7 +71,7 @@ pub(super) fn parse(arguments: &[String]) -> Result<Invocation, String> {
         return Ok(Invocation::StatusFile(StatusFile { path, interval, pid_file: options.value(Flag::PidFile) }));
     }
     if options.has(Flag::Daemonize) || options.value(Flag::OutputFile).is_some_and(|path| path != "-") {
-        return Err("--daemonize and --output-to need --output-as=html and a file".into());
+        return Err(UsageError::NoHtmlFile);
     }
     let is_xml = match format.as_deref() {
         None if options.has(Flag::LegacyXml) => {
@@ -78,21 +79,21 @@ pub(super) fn parse(arguments: &[String]) -> Result<Invocation, String> {
         }
         None | Some("text") => false,
         Some("xml") => true,
-        Some(other) => return Err(format!("--output-as is text or xml, or html with --output-to, not {other:?}")),
+        Some(other) => return Err(UsageError::OutputFormat { other: other.into() }),
     };
     Ok(Invocation::Basic(BasicInvocation::Request(ToolRequest::Status { is_xml }, OutputStyle::Whole)))
 }
 
-fn interval(options: &ParsedOptions<Flag>) -> Result<Duration, String> {
+fn interval(options: &ParsedOptions<Flag>) -> Result<Duration, UsageError> {
     let Some(text) = options.value(Flag::Interval) else { return Ok(DEFAULT_INTERVAL) };
-    let interval = Duration::read(&text).ok_or_else(|| format!("--interval needs a duration, not {text:?}"))?;
+    let interval = Duration::read(&text).ok_or_else(|| UsageError::Interval { text: text.clone() })?;
     Ok(interval.max(Duration::from_secs(1)))
 }
 
 /// `crm_simulate`, which agents call to learn whether actions are pending.
-pub(super) fn parse_simulate(arguments: &[String]) -> Result<Invocation, String> {
+pub(super) fn parse_simulate(arguments: &[String]) -> Result<Invocation, UsageError> {
     match ParsedOptions::parse(arguments, SIMULATE_OPTIONS)?.has(Flag::Live) {
         true => Ok(Invocation::Query(Query::Transition, OutputStyle::Whole)),
-        false => Err("only --live-check is supported; see shimai simulate".into()),
+        false => Err(UsageError::OnlyLiveCheck),
     }
 }

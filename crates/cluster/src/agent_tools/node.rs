@@ -1,5 +1,6 @@
 //! The command lines of `crm_node` and `pacemakerd --version`.
 
+use super::error::UsageError;
 use super::options::{TakesValue, ToolOption, parse};
 use super::{BasicInvocation, MemberInfo, NodeQuery, OutputStyle, ToolOutput, ToolRequest, VERSION, exit};
 
@@ -26,7 +27,7 @@ const NODE_OPTIONS: &[ToolOption<Flag>] = &[
 ];
 
 /// Parses a `crm_node` command line. If it has several commands, the last one wins.
-pub(super) fn parse_crm_node(arguments: &[String]) -> Result<BasicInvocation, String> {
+pub(super) fn parse_crm_node(arguments: &[String]) -> Result<BasicInvocation, UsageError> {
     let mut members = None;
     for (flag, value) in parse(arguments, NODE_OPTIONS)? {
         members = match flag {
@@ -37,12 +38,12 @@ pub(super) fn parse_crm_node(arguments: &[String]) -> Result<BasicInvocation, St
             Flag::Quorum => Some(NodeQuery::Quorum),
             Flag::NameOf => {
                 let number = value.as_deref().and_then(|text| text.parse().ok());
-                Some(NodeQuery::NameOf(number.ok_or("--name-for-id needs a number")?))
+                Some(NodeQuery::NameOf(number.ok_or(UsageError::NodeIdIsNoNumber)?))
             }
             _ => members,
         };
     }
-    let members = members.ok_or("one of --name, --cluster-id, --list, --partition, --quorum is needed")?;
+    let members = members.ok_or(UsageError::NoNodeQuery)?;
     Ok(BasicInvocation::Request(ToolRequest::Members, OutputStyle::Members(members)))
 }
 
@@ -74,8 +75,8 @@ impl NodeQuery {
 }
 
 /// Parses a `pacemakerd` command line. Agents check the version before they call the other tools.
-pub(super) fn parse_pacemakerd(arguments: &[String]) -> Result<BasicInvocation, String> {
-    version(arguments).ok_or_else(|| "only --version is supported: the manager is a part of shimaid".into())
+pub(super) fn parse_pacemakerd(arguments: &[String]) -> Result<BasicInvocation, UsageError> {
+    version(arguments).ok_or(UsageError::OnlyVersion)
 }
 
 /// The reply to `--version`, which every tool accepts. Agents take the second word.

@@ -1,6 +1,8 @@
 //! Parses options as Pacemaker's tools do: in any order, with combined short options, and with values attached or in
 //! the next argument.
 
+use super::error::UsageError;
+
 /// An option: its letter, its long names, and whether a value follows.
 pub(super) type ToolOption<T> = (T, char, &'static [&'static str], TakesValue);
 
@@ -22,7 +24,7 @@ pub(super) enum TakesValue {
 pub(super) fn parse<T: Copy>(
     arguments: &[String],
     table: &[ToolOption<T>],
-) -> Result<Vec<(T, Option<String>)>, String> {
+) -> Result<Vec<(T, Option<String>)>, UsageError> {
     let mut found = Vec::new();
     let mut remaining = arguments.iter().peekable();
     while let Some(argument) = remaining.next() {
@@ -30,9 +32,9 @@ pub(super) fn parse<T: Copy>(
             let (name, inline) =
                 long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value.to_owned())));
             let spec = table.iter().find(|(_, _, names, _)| names.contains(&name));
-            let (option, _, _, value) = spec.ok_or_else(|| format!("unknown option --{name}"))?;
+            let (option, _, _, value) = spec.ok_or_else(|| UsageError::UnknownOption { name: name.into() })?;
             let value = match (value, inline) {
-                (TakesValue::No, Some(_)) => return Err(format!("--{name} takes no value")),
+                (TakesValue::No, Some(_)) => return Err(UsageError::SurplusValue { name: name.into() }),
                 (_, Some(inline)) => Some(inline),
                 (value, None) => next_value(&mut remaining, *value, || format!("--{name}"))?,
             };
@@ -40,7 +42,7 @@ pub(super) fn parse<T: Copy>(
         } else if let Some(letters) = argument.strip_prefix('-').filter(|letters| !letters.is_empty()) {
             for (at, letter) in letters.char_indices() {
                 let spec = table.iter().find(|(_, short, _, _)| *short == letter);
-                let (option, _, _, value) = spec.ok_or_else(|| format!("unknown option -{letter}"))?;
+                let (option, _, _, value) = spec.ok_or(UsageError::UnknownLetter { letter })?;
                 let inline = &letters[at + letter.len_utf8()..];
                 if *value != TakesValue::No && !inline.is_empty() {
                     found.push((*option, Some(inline.to_owned())));
@@ -49,7 +51,7 @@ pub(super) fn parse<T: Copy>(
                 found.push((*option, next_value(&mut remaining, *value, || format!("-{letter}"))?));
             }
         } else {
-            return Err(format!("unexpected argument {argument:?}"));
+            return Err(UsageError::SurplusArgument { argument: argument.clone() });
         }
     }
     Ok(found)
@@ -59,10 +61,10 @@ fn next_value<'a>(
     remaining: &mut std::iter::Peekable<impl Iterator<Item = &'a String>>,
     value: TakesValue,
     name: impl Fn() -> String,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, UsageError> {
     match value {
         TakesValue::No => Ok(None),
-        TakesValue::Yes => remaining.next().cloned().map(Some).ok_or_else(|| format!("{} needs a value", name())),
+        TakesValue::Yes => remaining.next().cloned().map(Some).ok_or_else(|| UsageError::MissingValue(name())),
         TakesValue::Optional => Ok(remaining.next_if(|argument| !argument.starts_with('-')).cloned()),
     }
 }
@@ -71,7 +73,7 @@ fn next_value<'a>(
 pub(super) struct ParsedOptions<T>(Vec<(T, Option<String>)>);
 
 impl<T: Copy + PartialEq> ParsedOptions<T> {
-    pub(super) fn parse(arguments: &[String], table: &[ToolOption<T>]) -> Result<Self, String> {
+    pub(super) fn parse(arguments: &[String], table: &[ToolOption<T>]) -> Result<Self, UsageError> {
         parse(arguments, table).map(Self)
     }
 

@@ -1,5 +1,6 @@
 //! The command line of `crm_resource`.
 
+use super::error::UsageError;
 use super::options::{ParsedOptions, TakesValue, ToolOption};
 use super::{BasicInvocation, Invocation, OutputStyle, Query, ToolOutput, ToolRequest};
 
@@ -47,10 +48,10 @@ const OPTIONS: &[ToolOption<Flag>] = &[
 ];
 
 /// `instance` is the resource whose agent calls the tool. It is the default for `--resource`.
-pub(super) fn parse(arguments: &[String], instance: Option<&str>) -> Result<Invocation, String> {
+pub(super) fn parse(arguments: &[String], instance: Option<&str>) -> Result<Invocation, UsageError> {
     let options = ParsedOptions::parse(arguments, OPTIONS)?;
     let (named, node) = (options.value(Flag::Resource), options.value(Flag::Node));
-    let service = || named.clone().or_else(|| instance.map(str::to_owned)).ok_or("--resource is missing");
+    let service = || named.clone().or_else(|| instance.map(str::to_owned)).ok_or(UsageError::NoResource);
     let basic = |request, style| Ok(Invocation::Basic(BasicInvocation::Request(request, style)));
     if options.has(Flag::Locate) {
         let style = OutputStyle::Places { service: service()?, is_plain: options.has(Flag::Quiet) };
@@ -66,7 +67,7 @@ pub(super) fn parse(arguments: &[String], instance: Option<&str>) -> Result<Invo
         return Ok(get(&options, service()?, name));
     }
     if let Some(name) = options.value(Flag::Set) {
-        let value = options.value(Flag::Value).ok_or("--set-parameter needs --parameter-value")?;
+        let value = options.value(Flag::Value).ok_or(UsageError::NoParameterValue)?;
         return Ok(set(&options, service()?, &name, &value));
     }
     if let Some(name) = options.value(Flag::Delete) {
@@ -78,7 +79,7 @@ pub(super) fn parse(arguments: &[String], instance: Option<&str>) -> Result<Invo
     if options.has(Flag::Cleanup) {
         return basic(ToolRequest::Cleanup { service: named, node }, OutputStyle::Silent);
     }
-    Err("no command was given; see shimai resource --help".into())
+    Err(UsageError::NoCommand)
 }
 
 fn get(options: &ParsedOptions<Flag>, service: String, name: String) -> Invocation {

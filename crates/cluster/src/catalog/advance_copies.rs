@@ -11,6 +11,7 @@
 
 use std::collections::BTreeSet;
 
+use super::CatalogError;
 use super::absent_hosts::defer_restart;
 use super::advance::{new_copy, node_list, undo};
 use super::attachments::unused_host;
@@ -101,11 +102,11 @@ pub(super) fn advance_add(edit: &mut Edit<'_>, name: &str, mut volume: Volume, o
     }
     let equal_disks = match (!volume.is_multi_copy).then(|| equal_disks(state, name, &volume, operation)).transpose() {
         Ok(equal_disks) => equal_disks,
-        Err(reason) => return undo(edit, name, node, &reason),
+        Err(reason) => return undo(edit, name, node, &reason.message),
     };
     let mut set = copy_set(state, name).cloned().unwrap_or_else(|| single_site(&volume.copies));
     if let Err(reason) = add_host(&mut set, node, progress).and_then(|()| resize_clone(edit, name, &set, operation)) {
-        return undo(edit, name, node, &reason);
+        return undo(edit, name, node, &reason.message);
     }
     if !volume.is_multi_copy {
         leave_pair_rules(edit, name, &mut volume, operation);
@@ -140,7 +141,7 @@ pub(super) fn advance_remove(edit: &mut Edit<'_>, name: &str, mut volume: Volume
     let mut set = set.clone();
     set.hosts.remove(node);
     if let Err(reason) = resize_clone(edit, name, &set, operation) {
-        return undo(edit, name, node, &reason);
+        return undo(edit, name, node, &reason.message);
     }
     volume.diskless_hosts.remove(node);
     volume.temporary_hosts.remove(node);
@@ -158,7 +159,7 @@ pub(super) fn advance_remove(edit: &mut Edit<'_>, name: &str, mut volume: Volume
 pub(super) fn commit_convert(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation) {
     let equal_disks = match equal_disks(edit.state, name, &volume, operation) {
         Ok(equal_disks) => equal_disks,
-        Err(reason) => return undo(edit, name, &node_list(&volume), &reason),
+        Err(reason) => return undo(edit, name, &node_list(&volume), &reason.message),
     };
     if !volume.is_multi_copy {
         leave_pair_rules(edit, name, &mut volume, operation);
@@ -190,7 +191,7 @@ fn equal_disks(
     name: &str,
     volume: &Volume,
     operation: &Operation,
-) -> Result<(BTreeSet<String>, u64), String> {
+) -> Result<(BTreeSet<String>, u64), CatalogError> {
     let stopped = |node: &String| Some((node.clone(), operation.nodes.get(node)?.stopped_disk?.generation));
     // The only copy that takes part has marks for the absent one, so only its generation can be checked.
     if let [(node, generation)] = &volume.copies.keys().filter_map(stopped).collect::<Vec<_>>()[..]
@@ -205,14 +206,16 @@ fn equal_disks(
     };
     match volume.copies.keys().map(generation).collect::<Vec<_>>()[..] {
         [Some(one), Some(other)] if one == other => Ok((volume.copies.keys().cloned().collect(), one)),
-        _ => Err("the copies were not equal when the volume had stopped; try again when they are in sync".into()),
+        _ => Err(CatalogError::new(
+            "the copies were not equal when the volume had stopped; try again when they are in sync",
+        )),
     }
 }
 
 /// Lets the scheduler run the volume on every host of `set`.
-fn resize_clone(edit: &mut Edit<'_>, name: &str, set: &CopySet, operation: &Operation) -> Result<(), String> {
+fn resize_clone(edit: &mut Edit<'_>, name: &str, set: &CopySet, operation: &Operation) -> Result<(), CatalogError> {
     let Some(command) = resources::clone_max_command(&edit.configuration(), name, set.hosts.len()) else {
         return Ok(());
     };
-    edit.configure(&command, &[operation.kind.command(), name].join(" ")).map_err(|error| error.message)
+    edit.configure(&command, &[operation.kind.command(), name].join(" "))
 }

@@ -70,7 +70,7 @@ pub fn plan_add_copy(
         check_room(&edit.catalog, offers, (pool, node), volume.size)?;
         progress.new_disk = Some(edit.new_disk(name, pool));
     }
-    add_host(&mut set, node, &progress).map_err(|why| cannot_add(name, node, &why))?;
+    add_host(&mut set, node, &progress).map_err(|why| cannot_add(name, node, &why.message))?;
     check_managed(edit, name, &volume)?;
     edit.require_copies_level();
     if let Some(old) = request.replaces.as_ref().filter(|old| !volume.is_multi_copy && !is_in_sync(state, name, old)) {
@@ -108,12 +108,12 @@ fn plan_move_of_lost_copy(
 }
 
 /// Adds the host that `progress` describes to a set, and checks the limits.
-pub(super) fn add_host(set: &mut CopySet, node: &str, progress: &Progress) -> Result<(), String> {
+pub(super) fn add_host(set: &mut CopySet, node: &str, progress: &Progress) -> Result<(), CatalogError> {
     set.hosts.insert(node.into(), new_host(progress.node_id, progress.site, progress.new_disk.is_none()));
     if let Some(old) = progress.replaces.as_ref().and_then(|old| set.hosts.get_mut(old)) {
         old.replaced_by = Some(node.into());
     }
-    set.check()
+    set.check().map_err(CatalogError::usage)
 }
 
 fn cannot_add(name: &str, node: &str, why: &str) -> CatalogError {

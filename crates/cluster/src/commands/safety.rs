@@ -10,12 +10,33 @@ use crate::configuration::{Configuration, Node, domain};
 use crate::scheduler::effective;
 use crate::scheduler::volume_users::{self, ImpliedConstraints};
 
+/// Why a change is refused.
+#[derive(Debug, thiserror::Error)]
+enum UnsafeChange {
+    #[error("cannot remove the volume {resource}: it is in use by {user}; run `shimai resource delete {users}` first")]
+    VolumeInUse { resource: String, user: String, users: String },
+    #[error(
+        "{user} uses the volume {resource} and must start after {provider}, but order constraints start it first; see `shimai constraint list`"
+    )]
+    UserStartsFirst { user: String, resource: String, provider: String },
+    #[error(
+        "the attribute terminate would get {node} fenced after each start; to fence it once, run `shimai stonith fence {node}`"
+    )]
+    Terminate { node: String },
+    #[error("{service} cannot run the volume {resource}: {other} runs it already")]
+    SecondProvider { service: String, resource: String, other: String },
+}
+
 /// Refuses a change that would take a volume from its users or get a node fenced, and adds hints about the constraints
 /// that the change implies.
 ///
 /// # Errors
 /// The text says what is wrong and what to do.
 pub fn review(before: &Configuration, change: &mut ConfigurationChange) -> Result<(), String> {
+    check(before, change).map_err(|error| error.to_string())
+}
+
+fn check(before: &Configuration, change: &mut ConfigurationChange) -> Result<(), UnsafeChange> {
     let after = &change.configuration;
     refuse_terminate(before, after)?;
     refuse_second_provider(before, after)?;
@@ -34,9 +55,7 @@ pub fn review(before: &Configuration, change: &mut ConfigurationChange) -> Resul
         } else if known_providers.contains_key(resource) {
             let users = uses.iter().filter(|other| other.resource == *resource).map(|other| other.user.as_str());
             let users = Vec::from_iter(BTreeSet::from_iter(users)).join(" ");
-            return Err(format!(
-                "cannot remove the volume {resource}: it is in use by {user}; run `shimai resource delete {users}` first"
-            ));
+            return Err(UnsafeChange::VolumeInUse { resource: resource.clone(), user: user.clone(), users });
         }
     }
     let known = volume_users::implied(&domain::compile(before));
@@ -46,9 +65,7 @@ pub fn review(before: &Configuration, change: &mut ConfigurationChange) -> Resul
         let (user, resource) = (&cause.user, &cause.resource);
         let earlier = known.iter().find(|it| it.cause == cause);
         if is_contradicted && !earlier.is_some_and(|it| it.is_contradicted) {
-            return Err(format!(
-                "{user} uses the volume {resource} and must start after {provider}, but order constraints start it first; see `shimai constraint list`"
-            ));
+            return Err(UnsafeChange::UserStartsFirst { user: user.clone(), resource: resource.clone(), provider });
         }
         if colocation.is_some() && earlier.is_none() {
             hints.push(format!("{user} uses the volume {resource}, so it follows {provider} and starts after it"));
@@ -59,23 +76,25 @@ pub fn review(before: &Configuration, change: &mut ConfigurationChange) -> Resul
 }
 
 /// As a permanent attribute, `terminate` would get the node fenced again after each start.
-fn refuse_terminate(before: &Configuration, after: &Configuration) -> Result<(), String> {
+fn refuse_terminate(before: &Configuration, after: &Configuration) -> Result<(), UnsafeChange> {
     let is_set = |node: &&Node| node.attributes.get("terminate").and_then(|value| bool::read(value)) == Some(true);
     let was_set = |name: &String| before.nodes.iter().filter(is_set).any(|node| node.name == *name);
     match after.nodes.iter().filter(is_set).map(|node| &node.name).find(|name| !was_set(name)) {
-        Some(node) => Err(format!(
-            "the attribute terminate would get {node} fenced after each start; to fence it once, run `shimai stonith fence {node}`"
-        )),
+        Some(node) => Err(UnsafeChange::Terminate { node: node.clone() }),
         None => Ok(()),
     }
 }
 
 /// The stop of either cluster resource would take the volume from the other.
-fn refuse_second_provider(before: &Configuration, after: &Configuration) -> Result<(), String> {
+fn refuse_second_provider(before: &Configuration, after: &Configuration) -> Result<(), UnsafeChange> {
     let (known, volumes) = (effective::volumes(before), effective::volumes(after));
     for (service, resource) in volumes.iter().filter(|(service, resource)| known.get(*service) != Some(resource)) {
         if let Some((other, _)) = volumes.iter().find(|(other, same)| *other != service && *same == resource) {
-            return Err(format!("{service} cannot run the volume {resource}: {other} runs it already"));
+            return Err(UnsafeChange::SecondProvider {
+                service: service.clone(),
+                resource: resource.clone(),
+                other: other.clone(),
+            });
         }
     }
     Ok(())

@@ -276,7 +276,7 @@ impl AgentHost {
             AgentClass::Nagios if !self.plugins.join(&name.kind).is_file() => Err(DescribeError::Missing(name)),
             AgentClass::Ocf { provider } => {
                 let text = self.ocf_metadata(provider, &name.kind, METADATA_TIMEOUT).await;
-                let text = text.map_err(|reason| DescribeError::Failed { agent: name, reason })?;
+                let text = text.map_err(|error| DescribeError::Failed { agent: name, reason: error.to_string() })?;
                 Ok(AgentMetadata::parse(&text)?)
             }
             _ => Err(DescribeError::Silent(name)),

@@ -76,7 +76,7 @@ impl AgentHost {
         if let Ok(AgentName { class: AgentClass::Systemd | AgentClass::Service, kind }) = call.name()
             && self.has_systemd()
         {
-            return self.kill_unit(&kind).await;
+            return self.kill_unit(&kind).await.map_err(|result| result.reason);
         }
         let mut left = BTreeSet::new();
         for _ in 0..KILLS_MAX {

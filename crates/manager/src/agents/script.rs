@@ -16,6 +16,17 @@ use shimai_cluster::status::code;
 /// The standard search path. OCF agents get our tools directory before it.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/// Why an agent's `meta-data` action has given no output.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MetadataError {
+    #[error("it is not installed")]
+    NotInstalled,
+    #[error(transparent)]
+    Spawn(#[from] std::io::Error),
+    #[error("{}", .0.reason)]
+    Failed(AgentResult),
+}
+
 impl AgentHost {
     pub(super) async fn run_ocf(&self, provider: &str, kind: &str, call: &AgentCall) -> AgentResult {
         let Some(path) = self.find_ocf(provider, kind) else {
@@ -37,14 +48,19 @@ impl AgentHost {
 
     /// Returns the output of an OCF agent's `meta-data` action, which must work without parameters or the service
     /// installed.
-    pub(super) async fn ocf_metadata(&self, provider: &str, kind: &str, limit: Duration) -> Result<String, String> {
-        let path = self.find_ocf(provider, kind).ok_or("it is not installed")?;
+    pub(super) async fn ocf_metadata(
+        &self,
+        provider: &str,
+        kind: &str,
+        limit: Duration,
+    ) -> Result<String, MetadataError> {
+        let path = self.find_ocf(provider, kind).ok_or(MetadataError::NotInstalled)?;
         let known = BTreeMap::from([("OCF_RESOURCE_TYPE".into(), kind.into())]);
         let program = program(&path, &["meta-data"], self.ocf_environment(known));
-        let run_for_result = program::run(program, limit).await.map_err(|error| error.to_string())?;
+        let run_for_result = program::run(program, limit).await?;
         match run_for_result.ending {
             ProgramExit::Exited(0) => Ok(String::from_utf8_lossy(&run_for_result.output).into_owned()),
-            _ => Err(to_agent_result(&run_for_result, limit).reason),
+            _ => Err(MetadataError::Failed(to_agent_result(&run_for_result, limit))),
         }
     }
 

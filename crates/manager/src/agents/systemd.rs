@@ -68,13 +68,13 @@ impl AgentHost {
     }
 
     /// Asks systemd to kill all processes of a unit.
-    pub(super) async fn kill_unit(&self, unit: &str) -> Result<(), String> {
+    pub(super) async fn kill_unit(&self, unit: &str) -> Result<(), AgentResult> {
         let unit = full_unit_name(unit);
         let work = async {
             let systemd = Systemd { host: self, connection: self.connect().await?, unit: &unit };
             systemd.manager("KillUnit", &(unit.as_str(), "all", libc::SIGKILL)).await
         };
-        work.await.map_err(|error| dbus_error_result(&unit, &error).reason)
+        work.await.map_err(|error| dbus_error_result(&unit, &error))
     }
 
     async fn connect(&self) -> zbus::Result<Connection> {

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use super::distance::CAMPAIGN;
 use super::{Inner, MemberCall, URGENT_BYTES_MAX, network};
 use crate::store::from_json;
-use crate::transport::{Caller, IncomingRequest};
+use crate::transport::{Caller, IncomingRequest, RequestFailure};
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
 
@@ -34,61 +34,59 @@ impl Inner {
         }
     }
 
-    async fn handle_request(&self, caller: &Caller, topic: &str, body: &[u8]) -> Result<Vec<u8>, String> {
+    async fn handle_request(&self, caller: &Caller, topic: &str, body: &[u8]) -> Result<Vec<u8>, RequestFailure> {
         if self.is_suspended.load(Ordering::Acquire)
             && ["append", "vote", "snapshot", "propose", CAMPAIGN].contains(&topic)
         {
-            return Err("this member is deciding whether to continue alone".into());
+            return Err(RequestFailure::Suspended);
         }
         match (caller, topic) {
             (Caller::Member(node), "append") => {
                 // Take the time on arrival, so that a slow disk does not make the leader's message look newer.
                 let received_at = clock::now();
                 let network::Append { request, has_majority, is_recipient_silent } = decode_large(body).await?;
-                let reply = self.raft.append_entries(request).await.map_err(error_text)?;
+                let reply = self.raft.append_entries(request).await.map_err(failed)?;
                 if !matches!(reply, AppendEntriesResponse::HigherVote(_)) && !is_recipient_silent {
                     self.on_leader_message(node, has_majority, received_at);
                 }
                 encode(&reply)
             }
-            (Caller::Member(_), "vote") => encode(&self.raft.vote(decode(body)?).await.map_err(error_text)?),
+            (Caller::Member(_), "vote") => encode(&self.raft.vote(decode(body)?).await.map_err(failed)?),
             (Caller::Member(_), "snapshot") => {
-                let chunk = network::decode_snapshot(body).ok_or("the request cannot be decoded")?;
-                encode(&self.raft.install_snapshot(chunk).await.map_err(error_text)?)
+                let chunk = network::decode_snapshot(body).ok_or(RequestFailure::BadSnapshot)?;
+                encode(&self.raft.install_snapshot(chunk).await.map_err(failed)?)
             }
             (Caller::Member(_), "propose") => encode(&self.propose_here(decode_large(body).await?).await),
             (Caller::Member(node), CAMPAIGN) => {
                 self.campaign(node).await;
                 Ok(Vec::new())
             }
-            (Caller::Newcomer, "join") => encode(&self.admit(&decode(body)?).await.map_err(error_text)?),
-            (Caller::Returning(node), "return") => {
-                encode(&self.readmit(node, &decode(body)?).await.map_err(error_text)?)
-            }
-            _ => Err(format!("{caller:?} is not allowed to call {topic:?}")),
+            (Caller::Newcomer, "join") => encode(&self.admit(&decode(body)?).await.map_err(failed)?),
+            (Caller::Returning(node), "return") => encode(&self.readmit(node, &decode(body)?).await.map_err(failed)?),
+            _ => Err(RequestFailure::Forbidden { caller: caller.clone(), topic: topic.into() }),
         }
     }
 }
 
-fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    serde_json::from_slice(body).map_err(|error| format!("the request cannot be decoded: {error}"))
+fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, RequestFailure> {
+    serde_json::from_slice(body).map_err(|error| RequestFailure::Decode { error })
 }
 
 /// Decodes a message that can contain a configuration. A long one is decoded on another thread, so that heartbeats and lease
 /// renewals do not wait for it.
-async fn decode_large<T: DeserializeOwned + Send + 'static>(body: &[u8]) -> Result<T, String> {
-    let parse = |body: &[u8]| from_json(body).map_err(|error| format!("the request cannot be decoded: {error}"));
+async fn decode_large<T: DeserializeOwned + Send + 'static>(body: &[u8]) -> Result<T, RequestFailure> {
+    let parse = |body: &[u8]| from_json(body).map_err(|error| RequestFailure::Decode { error });
     if body.len() <= URGENT_BYTES_MAX {
         return parse(body);
     }
     let body = body.to_vec();
-    spawn_blocking(move || parse(&body)).await.map_err(error_text)?
+    spawn_blocking(move || parse(&body)).await.map_err(failed)?
 }
 
-fn encode(reply: &impl Serialize) -> Result<Vec<u8>, String> {
-    serde_json::to_vec(reply).map_err(error_text)
+fn encode(reply: &impl Serialize) -> Result<Vec<u8>, RequestFailure> {
+    serde_json::to_vec(reply).map_err(failed)
 }
 
-fn error_text(error: impl std::fmt::Display) -> String {
-    error.to_string()
+fn failed(error: impl std::error::Error + Send + Sync + 'static) -> RequestFailure {
+    RequestFailure::Handler(Box::new(error))
 }

@@ -46,7 +46,7 @@ use super::joining::Invitations;
 pub use super::store::AppliedEntry;
 use super::store::{LogStore, StateMachine, Store, StoreError, Types};
 pub use super::transport::{CallError, DataConnection, PathState, PathStatus, RejectedCaller};
-use super::transport::{Lane, Transport};
+use super::transport::{Lane, RequestFailure, Transport};
 use crate::Boxed;
 use instance::RaftInstance;
 pub use proposals::{ConfirmError, ProposeError};
@@ -127,7 +127,7 @@ pub struct MemberCall {
     pub kind: String,
     /// The request's payload.
     pub body: Vec<u8>,
-    reply: oneshot::Sender<Result<Vec<u8>, String>>,
+    reply: oneshot::Sender<Result<Vec<u8>, RequestFailure>>,
 }
 
 impl MemberCall {
@@ -139,7 +139,7 @@ impl MemberCall {
 
     /// Replies with an error message.
     pub fn refuse(self, why: impl Into<String>) {
-        let _ = self.reply.send(Err(why.into()));
+        let _ = self.reply.send(Err(RequestFailure::Refused(why.into())));
     }
 }
 
@@ -447,7 +447,9 @@ impl Consensus {
                 |_| CallError::Unreachable { node: node.to_owned(), why: "the member is busy or shutting down".into() };
             self.inner().channels.calls.try_send(call).map_err(unreachable)?;
             match timeout(limit, response).await {
-                Ok(Ok(response)) => response.map_err(|why| CallError::Failed { node: node.to_owned(), why }),
+                Ok(Ok(response)) => {
+                    response.map_err(|why| CallError::Failed { node: node.to_owned(), why: why.to_string() })
+                }
                 Ok(Err(_)) => Err(CallError::Failed {
                     node: node.to_owned(),
                     why: "the local request handler did not reply".into(),

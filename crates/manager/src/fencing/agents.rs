@@ -147,7 +147,7 @@ impl FenceAgents {
             WATCHDOG => watchdog::run(self.cluster.as_ref(), call).await,
             agent => match (self.find(agent), input(&call.input)) {
                 (Err(error), _) => FenceResult::Failed(error.to_string()),
-                (_, Err(error)) => FenceResult::Failed(error),
+                (_, Err(error)) => FenceResult::Failed(error.to_string()),
                 (Ok(path), Ok((input, secrets))) => {
                     mask_secrets(run_program(path, input, call.timeout).await, &secrets)
                 }
@@ -186,19 +186,32 @@ async fn run_program(path: PathBuf, input: Vec<u8>, limit: Duration) -> FenceRes
     }
 }
 
+/// Why a parameter cannot be passed to a fence agent.
+#[derive(Debug, Error)]
+enum InputError {
+    #[error("{name}: {path}: {error}")]
+    SecretFile { name: String, path: String, error: std::io::Error },
+    #[error("{name} has more than one line")]
+    SeveralLines { name: String },
+}
+
 /// Builds an agent's standard input, and also returns the secrets in it.
-fn input(parameters: &FenceParameters) -> Result<(Vec<u8>, Vec<String>), String> {
+fn input(parameters: &FenceParameters) -> Result<(Vec<u8>, Vec<String>), InputError> {
     let (mut input, mut secrets) = (Vec::new(), Vec::new());
     for (name, value) in &parameters.0 {
         let value = match secret_file(value) {
             None => value.clone(),
             Some(path) => {
-                let text = std::fs::read_to_string(path).map_err(|error| format!("{name}: {path}: {error}"))?;
+                let text = std::fs::read_to_string(path).map_err(|error| InputError::SecretFile {
+                    name: name.clone(),
+                    path: path.into(),
+                    error,
+                })?;
                 text.trim_end_matches(['\r', '\n']).to_owned()
             }
         };
         if value.contains('\n') {
-            return Err(format!("{name} has more than one line"));
+            return Err(InputError::SeveralLines { name: name.clone() });
         }
         input.extend(format!("{name}={value}\n").into_bytes());
         if is_secret(name) && !value.is_empty() {

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use super::agents::FenceAgents;
+use super::agents::{AgentError, FenceAgents};
 use super::pill::PillDisk;
 use shimai_cluster::fencing::built_in::POISON_PILL;
 use shimai_cluster::fencing::call::{FenceCall, FenceResult, PowerState};
@@ -107,11 +107,26 @@ pub(super) async fn check(
     findings
 }
 
+/// Why a fence device does not work.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MonitorError {
+    #[error(transparent)]
+    Agent(#[from] AgentError),
+    #[error("{}", .0.join("; "))]
+    Misconfigured(Vec<String>),
+    #[error("the device does not respond: {result}")]
+    NoResponse { result: FenceResult },
+}
+
 /// Checks that one device responds. Configuration advice is left to [`check`].
-pub(super) async fn monitor(agents: &FenceAgents, mut device: FenceDevice, limit: Duration) -> Result<(), String> {
-    device.metadata = Some(agents.describe(&device.agent).await.map_err(|error| error.to_string())?);
+pub(super) async fn monitor(
+    agents: &FenceAgents,
+    mut device: FenceDevice,
+    limit: Duration,
+) -> Result<(), MonitorError> {
+    device.metadata = Some(agents.describe(&device.agent).await?);
     if device.lacks_unfencing() {
-        return Err(device.faults().join("; "));
+        return Err(MonitorError::Misconfigured(device.faults()));
     }
     if !device.offers(FenceVerb::Monitor) {
         return Ok(());
@@ -119,7 +134,7 @@ pub(super) async fn monitor(agents: &FenceAgents, mut device: FenceDevice, limit
     let timeout = device.timeout(FenceVerb::Monitor, limit).min(limit);
     device.manners.entry(FenceVerb::Monitor).or_default().timeout = Some(timeout);
     let result = run_action(agents, &device, (FenceVerb::Monitor, DEFAULT_TIMEOUT), None, None).await;
-    if result.is_success() { Ok(()) } else { Err(format!("the device does not respond: {result}")) }
+    if result.is_success() { Ok(()) } else { Err(MonitorError::NoResponse { result }) }
 }
 
 /// Reports whether a node can be fenced: a level works if all its devices have recognized the node.

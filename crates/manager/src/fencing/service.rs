@@ -108,7 +108,7 @@ impl FencingService {
     /// # Errors
     /// The reason why it does not.
     pub async fn monitor(&self, device: FenceDevice, limit: Duration) -> Result<(), String> {
-        monitor(&self.agents, device, limit).await
+        monitor(&self.agents, device, limit).await.map_err(|error| error.to_string())
     }
 
     /// The fence agents that this service runs.

@@ -11,13 +11,13 @@
 
 use std::time::Duration;
 
-use crate::consensus::Consensus;
+use crate::consensus::{Consensus, ProposeError};
 use crate::status::has_recent_contact;
 use shimai_cluster::fencing::built_in::{guards_whole_node, timeout_of, watchdog_wait};
 use shimai_cluster::fencing::call::{FenceCall, FenceResult};
 use shimai_cluster::fencing::device::FenceVerb;
 use shimai_cluster::history::Report;
-use shimai_cluster::state::Entry;
+use shimai_cluster::state::{Entry, Refusal};
 use shimai_io::clock;
 
 /// The node attribute that announces an open watchdog: the timeout that the driver accepted, in milliseconds.
@@ -29,45 +29,71 @@ pub(crate) const WHOLE_NODE_ATTRIBUTE: &str = "#whole-node";
 /// The node attribute that tells a node to stop feeding its watchdog.
 pub(crate) const STOP_FEEDING_ATTRIBUTE: &str = "#starve";
 
+/// Why a call of the watchdog agent has failed.
+#[derive(Debug, thiserror::Error)]
+enum WatchdogError {
+    #[error("timeout must be set to the timeout of the watchdogs")]
+    NoTimeout,
+    #[error("a watchdog cannot be queried")]
+    Query,
+    #[error("{node} has not confirmed that its watchdog resets the whole node")]
+    NotWholeNode { node: String },
+    #[error("{node} has not opened a watchdog; check that it has one and is in pcmk_host_list")]
+    NotOpened { node: String },
+    #[error("fencing needs {wait:?}, but the timeout is {limit:?}; raise pcmk_off_timeout and pcmk_reboot_timeout")]
+    ShortTimeout { wait: Duration, limit: Duration },
+    #[error("{node} was still alive after {wait:?}")]
+    StillAlive { node: String, wait: Duration },
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
 /// Runs a call of the built-in watchdog agent, and returns a fence agent's result.
 pub(super) async fn run(cluster: Option<&Consensus>, call: &FenceCall) -> FenceResult {
     let done = match (timeout_of(&call.input), call.verb, cluster.zip(call.target.as_deref())) {
-        (None, ..) => Err("timeout must be set to the timeout of the watchdogs".to_owned()),
+        (None, ..) => Err(WatchdogError::NoTimeout),
         (_, FenceVerb::Monitor, _) => Ok(()),
         (.., Some((cluster, node)))
             if guards_whole_node(&call.input) && cluster.latest().attribute(node, WHOLE_NODE_ATTRIBUTE).is_none() =>
         {
-            Err(format!("{node} has not confirmed that its watchdog resets the whole node"))
+            Err(WatchdogError::NotWholeNode { node: node.into() })
         }
         (Some(wait_min), FenceVerb::Off | FenceVerb::Reboot, Some((cluster, node))) => {
             expire_watchdog(cluster, node, wait_min, call.timeout).await
         }
-        _ => Err("a watchdog cannot be queried".to_owned()),
+        _ => Err(WatchdogError::Query),
     };
-    FenceResult::Ended { code: done.is_err().into(), output: String::new(), errors: done.err().unwrap_or_default() }
+    FenceResult::Ended {
+        code: done.is_err().into(),
+        output: String::new(),
+        errors: done.err().map(|error| error.to_string()).unwrap_or_default(),
+    }
 }
 
-async fn expire_watchdog(cluster: &Consensus, node: &str, wait_min: Duration, limit: Duration) -> Result<(), String> {
+async fn expire_watchdog(
+    cluster: &Consensus,
+    node: &str,
+    wait_min: Duration,
+    limit: Duration,
+) -> Result<(), WatchdogError> {
     let announced = cluster.latest().attribute(node, TIMEOUT_ATTRIBUTE).and_then(|text| text.parse::<u32>().ok());
-    let announced = announced
-        .ok_or_else(|| format!("{node} has not opened a watchdog; check that it has one and is in pcmk_host_list"))?;
+    let announced = announced.ok_or_else(|| WatchdogError::NotOpened { node: node.into() })?;
     let wait = watchdog_wait(wait_min.max(Duration::from_millis(announced.into())));
     if wait > limit {
-        return Err(format!(
-            "fencing needs {wait:?}, but the timeout is {limit:?}; raise pcmk_off_timeout and pcmk_reboot_timeout"
-        ));
+        return Err(WatchdogError::ShortTimeout { wait, limit });
     }
     let request = Report::Attribute {
         node: node.to_owned(),
         name: STOP_FEEDING_ATTRIBUTE.into(),
         value: Some(cluster.node().to_owned()),
     };
-    let proposed = cluster.propose(Entry::Report(request)).await.map_err(|error| error.to_string())?;
-    proposed.map_err(|refusal| refusal.to_string())?;
+    cluster.propose(Entry::Report(request)).await??;
     tokio::time::sleep(wait).await;
     let is_alive = cluster.members().get(node).is_some_and(|member| has_recent_contact(clock::now(), member));
     if is_alive || cluster.latest().attribute(node, STOP_FEEDING_ATTRIBUTE).is_none() {
-        return Err(format!("{node} was still alive after {wait:?}"));
+        return Err(WatchdogError::StillAlive { node: node.into(), wait });
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use tokio::sync::oneshot;
 
+use super::RequestRefusal;
 use super::{MemberTask, TaskEvent, message};
 use crate::consensus::CallError;
 use crate::{VolumeRequest, program, status};
@@ -200,15 +201,15 @@ impl MemberTask {
         });
     }
 
-    pub(super) fn force(&self, resource: &str, reply: oneshot::Sender<Result<(), String>>) {
+    pub(super) fn force(&self, resource: &str, reply: oneshot::Sender<Result<(), RequestRefusal>>) {
         let Some((leader, force)) = self.leader().zip(self.controller.force(resource)) else {
-            return drop(reply.send(Err("there is no leader, or this node has no usable disk".into())));
+            return drop(reply.send(Err(RequestRefusal::CannotForce)));
         };
         let consensus = self.consensus.clone();
         spawn(async move {
             let sent =
                 consensus.call(&leader, message::FORCE, message::encode(&force), message::QUICK_REPLY_TIMEOUT).await;
-            let _ = reply.send(sent.map(|_| ()).map_err(|error| error.to_string()));
+            let _ = reply.send(sent.map(|_| ()).map_err(RequestRefusal::from));
         });
     }
 }

@@ -14,7 +14,7 @@ impl MemberTask {
     pub(super) fn on_node_request(&mut self, call: MemberCall) {
         let request: NodeRequest = match message::decode(&call.body) {
             Ok(request) => request,
-            Err(why) => return call.refuse(why),
+            Err(why) => return call.refuse(why.to_string()),
         };
         call.answer(Vec::new());
         let Some(resource) = probed_resource(&request) else { return self.notify_controller(Event::Demand(request)) };

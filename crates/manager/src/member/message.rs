@@ -5,6 +5,8 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::consensus::CallError;
+
 /// The timeout for a reply that needs no disk access and no agent.
 pub(crate) const QUICK_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -37,8 +39,17 @@ pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(message).expect("messages have only string keys")
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    serde_json::from_slice(body).map_err(|error| format!("cannot decode the message: {error}"))
+/// Why no usable message has come from a member.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MessageError {
+    #[error("cannot decode the message: {error}")]
+    Decode { error: serde_json::Error },
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, MessageError> {
+    serde_json::from_slice(body).map_err(|error| MessageError::Decode { error })
 }
 
 #[cfg(test)]

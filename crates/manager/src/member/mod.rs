@@ -17,6 +17,7 @@ mod alerting;
 mod definitions;
 mod fence;
 pub(crate) mod message;
+mod refusal;
 mod replacement;
 mod self_fence;
 mod thread;
@@ -35,8 +36,10 @@ use super::VolumeRequest;
 use super::address::Addresses;
 use super::agents::AgentHost;
 use super::consensus::{AppliedEntry, Consensus, Leadership, MemberCall};
+use super::fencing::pill::PillError;
 use super::fencing::service::FencingService;
 use super::fencing::slot_watcher::SlotWatcher;
+pub(super) use refusal::RequestRefusal;
 pub(super) use replacement::ReplacementRequest;
 use shimai_cluster::controller::volumes::ReplicaEvent;
 use shimai_cluster::controller::{
@@ -77,7 +80,7 @@ enum TaskEvent {
     /// Whether each of two voters can power off the other.
     FenceDevicesChecked { can_power_off: bool },
     /// The result of writing this node's mark to the quorum disk, and then reading the peer's.
-    MarksExchanged { disk: String, found: Result<Option<QuorumMark>, String> },
+    MarksExchanged { disk: String, found: Result<Option<QuorumMark>, PillError> },
     /// The result of a `quorum-ping` and `quorum-exec` check that started at `started_at`. `why` is the failure, if any.
     VetoChecked { started_at: Instant, why: Option<String> },
     /// This node has applied everything that was committed while it had no contact with a majority.
@@ -87,19 +90,19 @@ enum TaskEvent {
     /// This node is now the only voter.
     SoleVoter,
     /// The result of starting to poll this node's slot on a shared disk.
-    SlotWatcherStarted { disk: PathBuf, watcher: Result<SlotWatcher, String> },
+    SlotWatcherStarted { disk: PathBuf, watcher: Result<SlotWatcher, PillError> },
 }
 
 /// A request from the admin API or the shutdown code to the member task.
 #[derive(Debug)]
 pub(super) enum MemberRequest {
     /// Force the grant to this node, and discard the other copies.
-    Force { resource: String, reply: oneshot::Sender<Result<(), String>> },
+    Force { resource: String, reply: oneshot::Sender<Result<(), RequestRefusal>> },
     /// The manager is about to exit. The reply says what is left on this node, once it has no quorum and has finished
     /// reacting to that.
     PrepareToExit { reply: oneshot::Sender<Option<SelfStopOutcome>> },
     /// An operator confirms that the other of two voters is off.
-    ConfirmPeerOff { reply: oneshot::Sender<Result<(), String>> },
+    ConfirmPeerOff { reply: oneshot::Sender<Result<(), RequestRefusal>> },
     /// The daemon is exiting, and nothing that would need fencing runs here.
     StopSelfFencing { reply: oneshot::Sender<()> },
     /// The daemon is being replaced.
@@ -433,7 +436,7 @@ impl MemberTask {
                 call.answer(Vec::new());
                 self.notify_controller(event(decoded));
             }
-            Err(why) => call.refuse(why),
+            Err(why) => call.refuse(why.to_string()),
         }
     }
 
@@ -443,7 +446,7 @@ impl MemberTask {
                 self.renewing.insert(renewal.node.clone(), call);
                 self.notify_controller(controller::Event::Renewal(renewal));
             }
-            Err(why) => call.refuse(why),
+            Err(why) => call.refuse(why.to_string()),
         }
     }
 

@@ -12,6 +12,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::{MemberTask, SelfStopOutcome, TaskEvent};
+use crate::fencing::pill::PillError;
 use crate::fencing::slot_watcher::{SlotSettings, SlotWatcher};
 use crate::fencing::watchdog::{STOP_FEEDING_ATTRIBUTE, TIMEOUT_ATTRIBUTE, WHOLE_NODE_ATTRIBUTE};
 use crate::fencing::watchdog_feeder::WatchdogFeeder;
@@ -127,12 +128,11 @@ impl MemberTask {
             let settings = SlotSettings { disk: disk.clone(), node, incarnation, watchdog };
             let watcher =
                 SlotWatcher::start(settings, move |ending, why| fence_machine(program.as_deref(), ending, why));
-            let watcher = watcher.map_err(|error| error.to_string());
             let _ = events.send(TaskEvent::SlotWatcherStarted { disk, watcher });
         });
     }
 
-    pub(super) fn on_slot_watcher_started(&mut self, disk: PathBuf, watcher: Result<SlotWatcher, String>) {
+    pub(super) fn on_slot_watcher_started(&mut self, disk: PathBuf, watcher: Result<SlotWatcher, PillError>) {
         match watcher {
             Ok(watcher) if self.self_fence.slots.contains_key(&disk) => {
                 _ = self.self_fence.slots.insert(disk, Some(watcher))

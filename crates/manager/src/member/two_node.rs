@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use super::RequestRefusal;
 use super::{MemberTask, TaskEvent};
-use crate::fencing::pill::PillDisk;
+use crate::fencing::pill::{PillDisk, PillError};
 use shimai_cluster::configuration::AbsolutePath;
 use shimai_cluster::effective;
 use shimai_cluster::fencing::machine::Event as FencingEvent;
@@ -38,10 +39,6 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The delay before retrying the log rewrite, for example after a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-
-/// The error for an operator's confirmation when the peer has claimed the quorum disk.
-const PEER_CLAIMED_DISK: &str = "the quorum disk shows that the other node continued alone, so it has writes that this node lacks; bring it \
-     back, or discard them with `shimai cluster promote RESOURCE --alone NODE`";
 
 /// This node's state for two-node failover.
 pub(super) struct TwoNode {
@@ -70,7 +67,7 @@ pub(super) struct TwoNode {
     /// Whether this node is becoming the only voter because the other one has lost its store.
     is_replacing_peer: bool,
     /// Reply channels of operators who confirmed that the peer is off, and wait for this node to continue alone.
-    confirm_replies: Vec<oneshot::Sender<Result<(), String>>>,
+    confirm_replies: Vec<oneshot::Sender<Result<(), RequestRefusal>>>,
 }
 
 impl TwoNode {
@@ -302,9 +299,11 @@ impl MemberTask {
                     );
                     self.two_node.fence_target = Some((request, fence_target));
                 }
-                TwoNodeAction::Refuse => {
-                    self.two_node.confirm_replies.drain(..).for_each(|it| _ = it.send(Err(PEER_CLAIMED_DISK.into())))
-                }
+                TwoNodeAction::Refuse => self
+                    .two_node
+                    .confirm_replies
+                    .drain(..)
+                    .for_each(|it| _ = it.send(Err(RequestRefusal::PeerClaimedDisk))),
                 TwoNodeAction::Mark(mark) => self.exchange_marks(mark),
                 TwoNodeAction::Rewrite { charter: epoch, dead, since } => self.become_sole_voter(epoch, dead, since),
             }
@@ -319,13 +318,13 @@ impl MemberTask {
             (self.node.clone(), self.two_node.other.clone().unwrap_or_default(), self.events.clone());
         spawn_blocking(move || {
             let found = PillDisk::open(Path::new(&disk)).and_then(|it| it.exchange(&node, mark, &other));
-            let _ = events.send(TaskEvent::MarksExchanged { disk, found: found.map_err(|error| error.to_string()) });
+            let _ = events.send(TaskEvent::MarksExchanged { disk, found });
         });
     }
 
-    pub(super) fn on_marks_exchanged(&mut self, disk: &str, found: Result<Option<QuorumMark>, String>) {
+    pub(super) fn on_marks_exchanged(&mut self, disk: &str, found: Result<Option<QuorumMark>, PillError>) {
         let is_ours = self.quorum_disk().is_some_and(|ours| ours.0 == disk);
-        self.two_node.disk_error = found.as_ref().err().cloned();
+        self.two_node.disk_error = found.as_ref().err().map(ToString::to_string);
         self.two_node.tiebreaker = self.tiebreaker().filter(|_| self.consensus.other_half() == self.two_node.other);
         self.notify_two_node(TwoNodeEvent::Marked { other: found.ok().flatten().filter(|_| is_ours) });
     }
@@ -345,7 +344,7 @@ impl MemberTask {
     }
 
     /// Handles an operator's confirmation that the peer is off.
-    pub(super) fn confirm_peer_off(&mut self, reply: oneshot::Sender<Result<(), String>>) {
+    pub(super) fn confirm_peer_off(&mut self, reply: oneshot::Sender<Result<(), RequestRefusal>>) {
         self.two_node.confirm_replies.push(reply);
         self.notify_two_node(TwoNodeEvent::Buried);
     }

@@ -15,6 +15,7 @@ use tokio::time::{Instant as Deadline, sleep, sleep_until, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::RequestFailure;
 use super::handshake::{Hello, Rejection};
 use super::ping::{self, PingReply};
 use super::round_trip::RoundTrips;
@@ -63,7 +64,7 @@ pub(super) struct Outgoing {
     pub(super) reply: ReplySender,
 }
 
-type ReplySender = oneshot::Sender<Result<Vec<u8>, String>>;
+type ReplySender = oneshot::Sender<Result<Vec<u8>, RequestFailure>>;
 
 /// The reason why a connection ended, or could not be established.
 #[derive(Debug, Error)]
@@ -243,7 +244,9 @@ impl MemberLink {
                 let reply = lock_ignoring_poison(&pending).remove(&response.id);
                 let body = match response.kind {
                     FrameKind::Reply => Ok(response.body),
-                    FrameKind::Failure => Err(String::from_utf8_lossy(&response.body).into_owned()),
+                    FrameKind::Failure => {
+                        Err(RequestFailure::Refused(String::from_utf8_lossy(&response.body).into_owned()))
+                    }
                     FrameKind::Request => return Err(LinkError::Malformed),
                 };
                 // The caller may have timed out.

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use super::RequestFailure;
 use super::handshake::{Hello, Rejection};
 use super::link::LinkError;
 use super::ping::PingReply;
@@ -134,7 +135,7 @@ async fn serve_join_request(
     });
     let response = match caller {
         Some(caller) => dispatch_request(shared, caller, first.topic, first.body, Some(JOIN_TIMEOUT)).await,
-        None => Err("the certificate does not belong to a member".into()),
+        None => Err(RequestFailure::NoMember),
     };
     Ok(reply(first.id, response).write(&mut stream).await?)
 }
@@ -233,21 +234,21 @@ async fn dispatch_request(
     topic: String,
     body: Vec<u8>,
     limit: Option<Duration>,
-) -> Result<Vec<u8>, String> {
+) -> Result<Vec<u8>, RequestFailure> {
     let (reply, response) = oneshot::channel();
     let sent = shared.inbox.send(IncomingRequest { caller, topic, body, reply }).await;
-    sent.map_err(|_| "this member is shutting down".to_owned())?;
-    let response = async { response.await.unwrap_or_else(|_| Err("the local request handler did not reply".into())) };
+    sent.map_err(|_| RequestFailure::ShuttingDown)?;
+    let response = async { response.await.unwrap_or(Err(RequestFailure::NoReply)) };
     match limit {
-        Some(limit) => timeout(limit, response).await.unwrap_or_else(|_| Err("the handshake timed out".into())),
+        Some(limit) => timeout(limit, response).await.unwrap_or(Err(RequestFailure::TimedOut)),
         None => response.await,
     }
 }
 
-fn reply(id: u64, response: Result<Vec<u8>, String>) -> Frame {
+fn reply(id: u64, response: Result<Vec<u8>, RequestFailure>) -> Frame {
     let (kind, body) = match response {
         Ok(body) => (FrameKind::Reply, body),
-        Err(why) => (FrameKind::Failure, why.into_bytes()),
+        Err(why) => (FrameKind::Failure, why.to_string().into_bytes()),
     };
     Frame { id, kind, topic: String::new(), body }
 }

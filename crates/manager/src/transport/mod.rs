@@ -7,6 +7,7 @@
 //! Not here: the contents of requests.
 
 mod data_connection;
+mod failure;
 mod frame;
 mod handshake;
 mod link;
@@ -26,6 +27,7 @@ use tokio::task::JoinSet;
 use super::heartbeat::HeartbeatSignal;
 use super::identity::TlsSettings;
 pub use data_connection::DataConnection;
+pub(super) use failure::RequestFailure;
 pub(super) use frame::{Frame, FrameKind};
 pub(super) use handshake::MemberDirectory;
 use handshake::{Hello, Rejection};
@@ -72,7 +74,7 @@ pub(super) struct IncomingRequest {
     pub(super) topic: String,
     pub(super) body: Vec<u8>,
     /// The channel for the reply or an error message.
-    pub(super) reply: oneshot::Sender<Result<Vec<u8>, String>>,
+    pub(super) reply: oneshot::Sender<Result<Vec<u8>, RequestFailure>>,
 }
 
 /// The reason why a request to a member failed.
@@ -303,7 +305,7 @@ impl Transport {
         self.send(node, lane, Outgoing { topic: topic.to_owned(), body, reply })?;
         match tokio::time::timeout(limit, response).await {
             Ok(Ok(Ok(body))) => Ok(body),
-            Ok(Ok(Err(why))) => Err(CallError::Failed { node: node.to_owned(), why }),
+            Ok(Ok(Err(why))) => Err(CallError::Failed { node: node.to_owned(), why: why.to_string() }),
             Ok(Err(_)) => Err(CallError::Lost(node.to_owned())),
             Err(_) => Err(CallError::TimedOut { node: node.to_owned(), limit }),
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::omission::Omission;
 use super::step::{ImportStep, OperationDefinition, Pairs, pair};
 use crate::agents::{AgentMetadata, AgentName};
 use crate::configuration::option_value::OptionValue;
@@ -167,9 +168,9 @@ impl<'a> InstalledAgents<'a> {
 
 /// Replaces a Linux-HA fencing plugin by the fence agent for the same hardware. Returns a warning if it did.
 /// The error is a plugin that has no such agent.
-pub(super) fn replace_plugin(kind: &mut String, parameters: &mut Pairs) -> Result<Option<ImportStep>, String> {
+pub(super) fn replace_plugin(kind: &mut String, parameters: &mut Pairs) -> Result<Option<ImportStep>, Omission> {
     let Some((plugin, agent, renamed)) = PLUGINS.iter().find(|(plugin, ..)| plugin == kind) else {
-        let why = format!("shimai cannot run the Linux-HA plugin {kind}; choose an agent from `shimai stonith agents`");
+        let why = Omission::Plugin { kind: kind.to_string() };
         return if kind.contains('/') { Err(why) } else { Ok(None) };
     };
     for parameter in parameters.iter_mut() {

@@ -66,7 +66,7 @@ pub(super) fn steps(text: &str) -> ImportSteps {
                     })));
                     members.push(id);
                 }
-                _ => found.push(ImportStep::LeftOut(no_equivalent(word))),
+                _ => found.push(ImportStep::from(no_equivalent(word))),
             }
         }
         if !members.is_empty() {

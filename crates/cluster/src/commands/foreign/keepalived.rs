@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::blocks::ConfigBlock;
+use super::omission::Omission;
 use super::step::{
     ImportStep, ImportSteps, Pairs, ResourceDefinition, SourceTool, at, identifier, no_equivalent, pair,
 };
@@ -64,13 +65,13 @@ fn instance(block: &ConfigBlock<'_>, group: &str, steps: &mut ImportSteps) {
                 };
                 steps.extend(at(line, [ImportStep::Create(Box::new(definition)), join]));
             }
-            Err(why) => steps.push((line, ImportStep::LeftOut(why))),
+            Err(why) => steps.push((line, ImportStep::from(why))),
         }
     }
     for inner in &block.children {
         let step = match inner.name() {
-            "virtual_rules" => ImportStep::LeftOut(no_equivalent("virtual_rules")),
-            "include" => ImportStep::LeftOut(no_equivalent("include")),
+            "virtual_rules" => ImportStep::from(no_equivalent("virtual_rules")),
+            "include" => ImportStep::from(no_equivalent("include")),
             "use_vmac" | "use_ipvlan" => {
                 ImportStep::Warning(format!("{} is not imported: shimai has no such setting", inner.name()))
             }
@@ -102,7 +103,7 @@ fn present(values: [(&str, Option<&str>); 4]) -> Pairs {
     values.into_iter().filter_map(|(name, value)| Some(pair(name, value?))).collect()
 }
 
-fn address(entry: &ConfigBlock<'_>, instance: &ConfigBlock<'_>) -> Result<Pairs, String> {
+fn address(entry: &ConfigBlock<'_>, instance: &ConfigBlock<'_>) -> Result<Pairs, Omission> {
     let parameters = present([
         ("address", Some(entry.words[0])),
         ("interface", after(entry, &["dev"]).or(instance.value("interface"))),
@@ -110,14 +111,14 @@ fn address(entry: &ConfigBlock<'_>, instance: &ConfigBlock<'_>) -> Result<Pairs,
         ("broadcast", after(entry, &["brd", "broadcast"])),
     ]);
     if let Some(second) = entry.words.get(1).filter(|word| word.starts_with(|it: char| it.is_ascii_digit())) {
-        return Err(format!("{second} is a second address in one line; put it on a line of its own"));
+        return Err(Omission::SecondAddress { second: second.to_string() });
     }
-    VipParameters::parse(&parameters.iter().cloned().collect()).map_err(|error| error.to_string())?;
+    VipParameters::parse(&parameters.iter().cloned().collect())?;
     Ok(parameters)
 }
 
 /// Translates a keepalived route: `[src ADDRESS] [to] NETWORK [via GATEWAY] [dev INTERFACE] [table TABLE]`.
-fn route(entry: &ConfigBlock<'_>) -> Result<Pairs, String> {
+fn route(entry: &ConfigBlock<'_>) -> Result<Pairs, Omission> {
     let names = [
         ("src", "source"),
         ("to", "destination"),

@@ -19,6 +19,7 @@ mod disks;
 mod heartbeat;
 mod keepalived;
 mod lines;
+mod omission;
 mod options;
 mod paste;
 mod pcs;

@@ -124,7 +124,7 @@ fn property(written: &str, value: &str) -> Vec<ImportStep> {
         name if UNUSED_PROPERTIES.contains(&name) => without_effect(name),
         name => match FIXED_PROPERTIES.iter().find(|(fixed, _)| *fixed == name) {
             Some((_, neutral)) if is_same(&value, neutral) => return Vec::new(),
-            Some(_) => ImportStep::LeftOut(no_equivalent(&format!("{name}={value}"))),
+            Some(_) => ImportStep::from(no_equivalent(&format!("{name}={value}"))),
             None => ignored(written),
         },
     };
@@ -146,7 +146,7 @@ pub(super) fn meta(pairs: &[(String, String)], messages: &mut Vec<ImportStep>) -
         let fixed = FIXED_META.iter().find(|(fixed, _)| fixed == name);
         match (find(META, name), fixed) {
             (_, Some((_, neutral))) if !is_same(&value, neutral) => {
-                messages.push(ImportStep::LeftOut(no_equivalent(&format!("{name}={written}"))));
+                messages.push(ImportStep::from(no_equivalent(&format!("{name}={written}"))));
             }
             _ if value == "default" || value == "#default" || name == "description" => {}
             (Some(row), _) if value.is_empty() || (row.set)(&mut Meta::default(), &value).is_some() => {
@@ -180,7 +180,7 @@ pub(super) fn operation_defaults(pairs: &[(String, String)]) -> Vec<ImportStep> 
         "record-pending" | "description" => None,
         "enabled" if is_same(value, "true") => None,
         "enabled" | "role" | "requires" => {
-            Some(ImportStep::LeftOut(no_equivalent(&format!("op_defaults {name}={value}"))))
+            Some(ImportStep::from(no_equivalent(&format!("op_defaults {name}={value}"))))
         }
         "interval" | "start-delay" | "interval-origin" => Some(without_effect(name)),
         _ => Some(ignored(name)),
@@ -200,7 +200,7 @@ pub(super) fn operation(
         "status" if !interval.is_zero() => "monitor",
         _ if interval.is_zero() => return None,
         name => {
-            messages.push(ImportStep::LeftOut(no_equivalent(&format!("op {name} interval={}", interval.show()))));
+            messages.push(ImportStep::from(no_equivalent(&format!("op {name} interval={}", interval.show()))));
             return None;
         }
     };

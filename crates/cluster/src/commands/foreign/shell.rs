@@ -154,8 +154,19 @@ pub(super) fn unquoted(word: &str) -> String {
     fields(word, None, false).unwrap_or_default().concat()
 }
 
+/// A substitution whose value is not known without running a shell. It is displayed as it was written.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum UnknownValue {
+    /// A variable that the input has not set to a known value.
+    #[error("{0}")]
+    Variable(String),
+    /// A command substitution, a special parameter or an unclosed brace.
+    #[error("{0}")]
+    Expression(String),
+}
+
 /// Expands a word into the arguments that a program would get. The error is the part whose value is not known.
-pub(super) fn expand(word: &str, variables: &Variables) -> Result<Words, String> {
+pub(super) fn expand(word: &str, variables: &Variables) -> Result<Words, UnknownValue> {
     let expanded = expand_braces(word).into_iter().map(|word| fields(&word, Some(variables), true));
     Ok(expanded.collect::<Result<Vec<_>, _>>()?.concat())
 }
@@ -218,7 +229,7 @@ fn expand_braces(word: &str) -> Words {
     }
 }
 
-fn fields(word: &str, variables: Option<&Variables>, splits: bool) -> Result<Words, String> {
+fn fields(word: &str, variables: Option<&Variables>, splits: bool) -> Result<Words, UnknownValue> {
     let (mut found, mut field, mut quote, mut rest) = (Vec::new(), None::<String>, None, word);
     while let Some(character) = rest.chars().next() {
         let mut length = character.len_utf8();
@@ -253,8 +264,9 @@ fn fields(word: &str, variables: Option<&Variables>, splits: bool) -> Result<Wor
 }
 
 /// The value of the substitution that `text` starts with, and the length of that substitution.
-fn substitution<'a>(text: &'a str, variables: &'a Variables) -> Result<(&'a str, usize), String> {
-    let unknown = || text.split_whitespace().next().unwrap_or_default().trim_end_matches('"').to_owned();
+fn substitution<'a>(text: &'a str, variables: &'a Variables) -> Result<(&'a str, usize), UnknownValue> {
+    let unknown =
+        || UnknownValue::Expression(text.split_whitespace().next().unwrap_or_default().trim_end_matches('"').into());
     let rest = text.strip_prefix('$').filter(|rest| !rest.starts_with(['(', '\'', '?', '#', '$', '!']));
     let rest = rest.ok_or_else(unknown)?;
     let (name, length) = match rest.strip_prefix('{') {
@@ -267,12 +279,12 @@ fn substitution<'a>(text: &'a str, variables: &'a Variables) -> Result<(&'a str,
     let (name, default) = default.map_or((name, None), |(name, it)| (name, Some(it.trim_matches(['"', '\'']))));
     let value = variables.get(name).map(String::as_str).filter(|value| !value.is_empty() || default.is_none());
     match value.or(default) {
-        Some(UNKNOWN) => Err(text[..length].to_owned()),
+        Some(UNKNOWN) => Err(UnknownValue::Variable(text[..length].into())),
         Some(value) => Ok((value, length)),
         None if name.is_empty() || CRM_NAMES.contains(&name) && rest[name.len()..].starts_with(['=', '-']) => {
             Ok((&text[..length], length))
         }
-        None => Err(text[..length].to_owned()),
+        None => Err(UnknownValue::Variable(text[..length].into())),
     }
 }
 
@@ -284,7 +296,7 @@ mod tests {
     use super::*;
     use crate::configuration::option_value::quoted;
 
-    fn arguments(line: &str) -> Result<Words, String> {
+    fn arguments(line: &str) -> Result<Words, UnknownValue> {
         let variables = Variables::from([("A".into(), "x y".into())]);
         let words = &statements(line).unwrap()[0].words;
         Ok(words.iter().map(|word| expand(word, &variables)).collect::<Result<Vec<_>, _>>()?.concat())
@@ -295,8 +307,8 @@ mod tests {
         let line = "p $A \"${A}z\" '$A' n{1..2} ${B:-b} $role=Master #uname 2>&1 >log # comment";
         let expected = ["p", "x", "y", "x yz", "$A", "n1", "n2", "b", "$role=Master", "#uname"];
         assert_eq!(arguments(line).unwrap(), expected);
-        assert_eq!(arguments("p a=$B").unwrap_err(), "$B");
-        assert_eq!(arguments("p a=$(b; c)").unwrap_err(), "$(b;");
+        assert_eq!(arguments("p a=$B").unwrap_err().to_string(), "$B");
+        assert_eq!(arguments("p a=$(b; c)").unwrap_err().to_string(), "$(b;");
         assert_eq!(arguments("p a=<your address> b").unwrap(), ["p", "a=<your address>", "b"]);
     }
 

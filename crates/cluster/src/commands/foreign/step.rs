@@ -1,5 +1,7 @@
 //! What the readers of all formats produce: changes to a configuration, and messages about the input.
 
+use super::omission::Omission;
+
 pub(super) type Words = Vec<String>;
 
 /// Names and values, in the order of the input.
@@ -124,11 +126,11 @@ pub(super) fn pair(name: &str, value: &str) -> (String, String) {
     (name.to_owned(), value.to_owned())
 }
 
-/// Splits each `NAME=VALUE`. The error is a message about the first other word.
-pub(super) fn pairs(words: &[&str]) -> Result<Pairs, String> {
+/// Splits each `NAME=VALUE`. The error names the first other word.
+pub(super) fn pairs(words: &[&str]) -> Result<Pairs, Omission> {
     let split = |word: &&str| match word.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok(pair(name, value)),
-        _ => Err(format!("expected NAME=VALUE, found {word:?}")),
+        _ => Err(Omission::NoAssignment { word: word.to_string() }),
     };
     words.iter().map(split).collect()
 }
@@ -137,14 +139,14 @@ pub(super) fn joined(pairs: &[(String, String)]) -> impl Iterator<Item = String>
     pairs.iter().map(|(name, value)| format!("{name}={value}"))
 }
 
-/// The message for a command or form that the readers do not know.
-pub(super) fn unsupported(form: &str) -> String {
-    format!("this form of `{form}` is not supported; import the output of `cibadmin --query` instead")
+/// The error for a command or form that the readers do not know.
+pub(super) fn unsupported(form: &str) -> Omission {
+    Omission::Unsupported { form: form.into() }
 }
 
-/// The message for a feature that shimai does not have.
-pub(super) fn no_equivalent(feature: &str) -> String {
-    format!("shimai has no equivalent of `{feature}`")
+/// The error for a feature that shimai does not have.
+pub(super) fn no_equivalent(feature: &str) -> Omission {
+    Omission::NoEquivalent { feature: feature.into() }
 }
 
 /// The step for a variable or placeholder in a command that changes something.

@@ -46,7 +46,7 @@ pub(super) fn steps(
         }
         _ => Some(Vec::new()),
     };
-    steps.unwrap_or_else(|| vec![ImportStep::LeftOut(unsupported(name))])
+    steps.unwrap_or_else(|| vec![ImportStep::from(unsupported(name))])
 }
 
 /// `None` if the command changes something that cannot be translated.

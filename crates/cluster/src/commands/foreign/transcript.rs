@@ -255,7 +255,7 @@ impl Interpreter {
         }
     }
 
-    fn expand(&self, words: &[String]) -> Result<Words, String> {
+    fn expand(&self, words: &[String]) -> Result<Words, shell::UnknownValue> {
         Ok(words.iter().map(|word| shell::expand(word, &self.variables)).collect::<Result<Vec<_>, _>>()?.concat())
     }
 
@@ -305,7 +305,7 @@ impl Interpreter {
         let mut unknown = None;
         let mut expand = |word: &String| {
             shell::expand(word, &self.variables).unwrap_or_else(|part| {
-                unknown.get_or_insert(part);
+                unknown.get_or_insert(part.to_string());
                 vec![shell::unquoted(word)]
             })
         };

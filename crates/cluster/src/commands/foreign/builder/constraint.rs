@@ -1,5 +1,6 @@
 //! Applies the steps that add constraints, and those that remove anything.
 
+use super::super::omission::Omission;
 use super::super::step::{ImportStep, Removal, SourceTool, Words, words};
 use super::Builder;
 use crate::configuration::pattern::Pattern;
@@ -19,11 +20,11 @@ fn id_position(words: &[String]) -> Option<(usize, &'static str)> {
 
 impl Builder<'_> {
     /// The resources that a tag, a template or a pattern stands for.
-    fn members(&self, name: &str) -> Result<Option<Words>, String> {
+    fn members(&self, name: &str) -> Result<Option<Words>, Omission> {
         let configuration = self.configuration();
         if let Some(pattern) = name.strip_prefix("regexp%") {
             let (is_inverted, pattern) = pattern.strip_prefix('!').map_or((false, pattern), |rest| (true, rest));
-            let pattern = Pattern::parse(pattern).map_err(|error| error.to_string())?;
+            let pattern = Pattern::parse(pattern)?;
             let ids = configuration.services.iter().map(|service| service.id.clone());
             return Ok(Some(ids.filter(|id| pattern.matches(id) != is_inverted).collect()));
         }
@@ -32,7 +33,7 @@ impl Builder<'_> {
         Ok(self.state.tags.get(name).cloned().or(users))
     }
 
-    pub(super) fn constraint(&mut self, written: &[String], origin: SourceTool) -> Result<(), String> {
+    pub(super) fn constraint(&mut self, written: &[String], origin: SourceTool) -> Result<(), Omission> {
         let is_location = written[1] == "location";
         let is_on_node = is_location && written[2] != "rule";
         if origin != SourceTool::Listing && !is_on_node && !self.state.constraints.insert(written.to_vec()) {
@@ -54,7 +55,7 @@ impl Builder<'_> {
                 None => commands.iter_mut().for_each(|(_, words)| words.push(word.clone())),
                 Some(members) if written[2] == "set" => commands[0].1.extend(members),
                 Some(members) if members.len() * commands.len() > EXPANSIONS_MAX => {
-                    return Err(format!("the constraint on {word} expands to more than {EXPANSIONS_MAX} constraints"));
+                    return Err(Omission::TooManyConstraints { word: word.to_string(), limit: EXPANSIONS_MAX });
                 }
                 Some(members) => {
                     let warning =
@@ -84,7 +85,7 @@ impl Builder<'_> {
             && self.run_command(&words("constraint remove", [id])).is_ok()
     }
 
-    pub(super) fn remove(&mut self, removal: &Removal) -> Result<(), String> {
+    pub(super) fn remove(&mut self, removal: &Removal) -> Result<(), Omission> {
         if !matches!(removal, Removal::Locations(..)) {
             self.state.constraints.clear();
         }
@@ -113,7 +114,7 @@ impl Builder<'_> {
         Ok(())
     }
 
-    fn remove_id(&mut self, id: &str, origin: SourceTool) -> Result<(), String> {
+    fn remove_id(&mut self, id: &str, origin: SourceTool) -> Result<(), Omission> {
         let service = find(&self.configuration().services, id);
         let head =
             match service.map(|service| (&service.kind, children(service).is_empty() || origin == SourceTool::Pcs)) {

@@ -12,6 +12,7 @@ use super::super::check::{self, check};
 use super::super::draft::Draft;
 use super::super::{AdminOperation, CommandError, HandlerOutcome, table};
 use super::agents::{InstalledAgents, replace_plugin};
+use super::omission::Omission;
 use super::step::{ImportStep, Words, joined, pairs, words};
 use crate::configuration::Configuration;
 
@@ -72,24 +73,24 @@ impl<'a> Builder<'a> {
             let failed = index.or((steps.len() == 1).then_some(0));
             let (before, after) = steps.split_at(failed.unwrap_or(steps.len() / 2));
             self.run_batch(before);
-            self.messages.extend(failed.map(|_| (after[0].0.clone(), ImportStep::LeftOut(why))));
+            self.messages.extend(failed.map(|_| (after[0].0.clone(), ImportStep::from(why))));
             steps = &after[usize::from(failed.is_some())..];
         }
     }
 
-    fn check(&mut self) -> Result<(), String> {
+    fn check(&mut self) -> Result<(), Omission> {
         self.state.draft.hints.clear();
         let configuration = self.configuration_mut();
         let result =
             check::restore_secrets(configuration, &Configuration::default()).and_then(|()| check(configuration));
-        result.map_err(|fault| fault.to_string())
+        result.map_err(Omission::from)
     }
 
     fn add_messages(&mut self, messages: impl IntoIterator<Item = ImportStep>) {
         self.messages.extend(messages.into_iter().map(|message| (self.location.clone(), message)));
     }
 
-    fn apply(&mut self, step: &ImportStep) -> Result<(), String> {
+    fn apply(&mut self, step: &ImportStep) -> Result<(), Omission> {
         match step {
             ImportStep::Command(words) | ImportStep::Fallback(words) => self.command(words),
             ImportStep::Create(definition) => self.create(definition),
@@ -113,9 +114,7 @@ impl<'a> Builder<'a> {
                 )]);
                 Ok(())
             }
-            ImportStep::Include(file) => {
-                Err(format!("this loads {file}, which is not among the imported files; add it to them"))
-            }
+            ImportStep::Include(file) => Err(Omission::MissingFile { file: file.to_string() }),
             ImportStep::Note(_) | ImportStep::Warning(_) | ImportStep::LeftOut(_) => {
                 self.add_messages([step.clone()]);
                 Ok(())
@@ -123,7 +122,7 @@ impl<'a> Builder<'a> {
         }
     }
 
-    fn command(&mut self, all: &[String]) -> Result<(), String> {
+    fn command(&mut self, all: &[String]) -> Result<(), Omission> {
         match all.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             ["node", "add", ..] => self.state.has_node_list = true,
             ["resource", "enable" | "disable" | "manage" | "unmanage", id] if self.state.tags.contains_key(id) => {
@@ -145,7 +144,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Runs a shimai command. A node that it names is added if it is missing.
-    fn run_command(&mut self, words: &[String]) -> Result<(), String> {
+    fn run_command(&mut self, words: &[String]) -> Result<(), Omission> {
         loop {
             match table::run_command(&mut self.state.draft, words) {
                 Ok(HandlerOutcome::Admin(AdminOperation::Leave { .. })) => {
@@ -159,14 +158,14 @@ impl<'a> Builder<'a> {
                     if !word.starts_with('-') && self.configuration().nodes.iter().all(|node| node.name != word) =>
                 {
                     let add = super::step::words("node add", [&word]);
-                    table::run_command(&mut self.state.draft, &add).map_err(|error| error.to_string())?;
+                    table::run_command(&mut self.state.draft, &add)?;
                     let warning = format!("{word} is not among the nodes that the input lists, and is added to them");
                     self.add_messages(self.state.has_node_list.then_some(ImportStep::Warning(warning)));
                     if self.configuration().nodes.iter().any(|node| node.name == word) {
                         continue;
                     }
                 }
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(error.into()),
             }
             return Ok(());
         }

@@ -6,6 +6,7 @@ use super::super::super::create::{self, Timeouts};
 use super::super::super::draft::Draft;
 use super::super::super::{SECRET_MASK, table};
 use super::super::agents::{PCS_MONITOR_INTERVAL, replace_plugin};
+use super::super::omission::Omission;
 use super::super::options;
 use super::super::step::{
     ImportStep, OperationDefinition, Pairs, ResourceDefinition, SourceTool, Words, joined, no_equivalent, pair, words,
@@ -33,11 +34,11 @@ fn with_interval(operation: &OperationDefinition, origin: SourceTool) -> Operati
 }
 
 impl Builder<'_> {
-    fn service(&self, id: &str) -> Result<&Service, String> {
-        self.state.draft.service(Argument { index: 0, text: id }).map_err(|error| error.to_string())
+    fn service(&self, id: &str) -> Result<&Service, Omission> {
+        self.state.draft.service(Argument { index: 0, text: id }).map_err(Omission::from)
     }
 
-    pub(super) fn create(&mut self, definition: &ResourceDefinition) -> Result<(), String> {
+    pub(super) fn create(&mut self, definition: &ResourceDefinition) -> Result<(), Omission> {
         let (id, count) = (&definition.id, self.messages.len());
         let command = self.create_command(definition)?;
         if definition.is_template {
@@ -54,7 +55,7 @@ impl Builder<'_> {
             templates.iter().filter(|it| definition.agent.strip_prefix('@') == Some(&it.id)).cloned().collect();
         let operation_defaults = operation_defaults.clone();
         let mut alone = Draft::new(&Configuration { templates, operation_defaults, ..Configuration::default() });
-        table::run_command(&mut alone, &command).map_err(|error| error.to_string())?;
+        table::run_command(&mut alone, &command)?;
         let Some(service) = alone.configuration.services.pop() else { return Ok(()) };
         let Err(taken) = self.state.draft.new_name(Argument { index: 0, text: id }) else {
             self.configuration_mut().services.push(service);
@@ -63,12 +64,12 @@ impl Builder<'_> {
         match find_mut(&mut self.state.draft.configuration.services, id) {
             Some(known) if *known == service => self.messages.truncate(count),
             Some(known) if definition.origin == SourceTool::Listing && children(known).is_empty() => *known = service,
-            _ => return Err(taken.to_string()),
+            _ => return Err(taken.into()),
         }
         Ok(())
     }
 
-    fn create_command(&mut self, definition: &ResourceDefinition) -> Result<Words, String> {
+    fn create_command(&mut self, definition: &ResourceDefinition) -> Result<Words, Omission> {
         let ResourceDefinition { id, origin, .. } = definition;
         let (mut agent, mut parameters) = (self.agents.full_name(&definition.agent), definition.parameters.clone());
         if agent == "ocf:pacemaker:remote" {
@@ -142,7 +143,7 @@ impl Builder<'_> {
         }
     }
 
-    pub(super) fn update(&mut self, definition: &ResourceDefinition) -> Result<(), String> {
+    pub(super) fn update(&mut self, definition: &ResourceDefinition) -> Result<(), Omission> {
         let id = &definition.id;
         let is_primitive = matches!(self.service(id)?.kind, ServiceKind::Primitive(_));
         let mut meta = definition.meta.clone();
@@ -160,7 +161,7 @@ impl Builder<'_> {
         options::meta_command(Some(id), &meta).iter().try_for_each(|step| self.apply(step))
     }
 
-    pub(super) fn add_operation(&mut self, id: &str, written: &OperationDefinition) -> Result<(), String> {
+    pub(super) fn add_operation(&mut self, id: &str, written: &OperationDefinition) -> Result<(), Omission> {
         self.put_operation(id, written, |old, new| old.name == new.name && old.interval == new.interval)
     }
 
@@ -169,7 +170,7 @@ impl Builder<'_> {
         id: &str,
         written: &OperationDefinition,
         replaces: fn(&configuration::Operation, &configuration::Operation) -> bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Omission> {
         self.service(id)?;
         let (mut meta, mut messages) = (Vec::new(), Vec::new());
         let operation = options::operation(&with_interval(written, SourceTool::Pcs), &mut meta, &mut messages);
@@ -180,9 +181,9 @@ impl Builder<'_> {
         let Some(ServiceKind::Primitive(Primitive { operations, .. })) =
             find_mut(&mut self.configuration_mut().services, id).map(|it| &mut it.kind)
         else {
-            return Err(format!("{id} is a group or clone, and has no operations"));
+            return Err(Omission::NoPrimitive { id: id.to_string() });
         };
-        for new in parsed.map_err(|error| error.to_string())? {
+        for new in parsed? {
             match operations.iter_mut().find(|old| replaces(old, &new)) {
                 Some(old) => *old = new,
                 None => operations.push(new),
@@ -197,12 +198,12 @@ impl Builder<'_> {
         members: &[String],
         position: &[String],
         origin: SourceTool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Omission> {
         let mut present = Words::new();
         for member in members {
             match self.service(member) {
                 Ok(_) => present.push(member.clone()),
-                Err(why) => self.add_messages([ImportStep::LeftOut(why)]),
+                Err(why) => self.add_messages([ImportStep::from(why)]),
             }
         }
         if present.is_empty() && !members.is_empty() {
@@ -213,7 +214,7 @@ impl Builder<'_> {
         let before: Option<Words> = before.map(Iterator::collect);
         let is_definition = matches!(origin, SourceTool::Crm | SourceTool::Listing);
         if origin == SourceTool::Crm && before.as_ref().is_some_and(|before| *before != present) {
-            self.state.draft.new_name(Argument { index: 0, text: id }).map_err(|error| error.to_string())?;
+            self.state.draft.new_name(Argument { index: 0, text: id })?;
         }
         // Adding all members again would leave the group empty for a moment, and that deletes it.
         let mut adding: Vec<&[String]> =
@@ -254,7 +255,7 @@ impl Builder<'_> {
         is_promotable: bool,
         meta: &Pairs,
         origin: SourceTool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Omission> {
         let mut meta = meta.clone();
         let agent = match &self.service(inner)?.kind {
             ServiceKind::Primitive(primitive) => primitive.agent.clone(),
@@ -290,10 +291,10 @@ impl Builder<'_> {
         Ok(())
     }
 
-    pub(super) fn rename(&mut self, from: &str, to: &str) -> Result<(), String> {
+    pub(super) fn rename(&mut self, from: &str, to: &str) -> Result<(), Omission> {
         self.service(from)?;
         let draft = &mut self.state.draft;
-        let name = draft.new_name(Argument { index: 0, text: to }).map_err(|error| error.to_string())?;
+        let name = draft.new_name(Argument { index: 0, text: to })?;
         if let Some(service) = find_mut(&mut draft.configuration.services, from) {
             service.id = name;
         }

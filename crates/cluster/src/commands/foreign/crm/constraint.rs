@@ -1,5 +1,6 @@
 //! crmsh's constraints, with their rules and resource sets.
 
+use super::super::omission::Omission;
 use super::super::step::{ImportStep, SourceTool, Words, no_equivalent, owned, unsupported, words};
 use crate::configuration::rule_text::FIELDS;
 use crate::configuration::score::Score;
@@ -16,7 +17,7 @@ pub(in crate::commands::foreign) fn score(word: &str) -> String {
     }
 }
 
-pub(super) fn steps(all: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>, String> {
+pub(super) fn steps(all: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>, Omission> {
     // Brackets need no blanks around them, and old guides omit the blank after a score.
     let spaced = |word: &&str| match word.split_once(':') {
         Some((rule_score, rest)) if !rest.is_empty() && score(rule_score).parse::<Score>().is_ok() => {
@@ -49,7 +50,7 @@ pub(super) fn steps(all: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>,
     Ok(steps)
 }
 
-fn location(id: &str, rest: &[&str]) -> Result<Vec<Words>, String> {
+fn location(id: &str, rest: &[&str]) -> Result<Vec<Words>, Omission> {
     let (targets, rest) = match rest {
         ["{", rest @ ..] => {
             let end = rest.iter().position(|word| *word == "}").ok_or_else(|| unsupported("location"))?;
@@ -91,7 +92,7 @@ fn option(word: &str) -> Option<String> {
 }
 
 /// Translates a crmsh rule, `[$id=ID] [$role=ROLE] [SCORE:] CONDITION`, to shimai's arguments.
-fn rule(written: &[&str]) -> Result<Words, String> {
+fn rule(written: &[&str]) -> Result<Words, Omission> {
     let count = written.iter().take_while(|word| word.contains('=') || word.ends_with(':')).count();
     let translate = |word: &&str| match (word.ends_with(':'), score(word)) {
         (true, score) if score.parse::<Score>().is_ok() => Some(format!("score={score}")),
@@ -106,7 +107,7 @@ fn rule(written: &[&str]) -> Result<Words, String> {
 }
 
 /// Translates the condition that the words start with. Also returns how many words it has.
-pub(super) fn condition(all: &[&str]) -> Result<(Words, usize), String> {
+pub(super) fn condition(all: &[&str]) -> Result<(Words, usize), Omission> {
     let (mut translated, mut rest) = (Words::new(), all);
     loop {
         let is_field = |word: &&&str| {
@@ -154,10 +155,10 @@ fn qualified(word: &str) -> Words {
     word.split_once(':').map_or_else(|| owned(&[word]), |(id, text)| vec![qualifier(text), id.to_owned()])
 }
 
-fn colocation(id: &str, score: &str, rest: &[&str], messages: &mut Vec<ImportStep>) -> Result<Words, String> {
+fn colocation(id: &str, score: &str, rest: &[&str], messages: &mut Vec<ImportStep>) -> Result<Words, Omission> {
     let (attribute, rest): (Vec<&str>, Vec<&str>) = rest.iter().partition(|word| word.starts_with("node-attribute="));
     let unusual = attribute.into_iter().filter(|word| *word != "node-attribute=#uname");
-    messages.extend(unusual.map(|word| ImportStep::LeftOut(no_equivalent(word))));
+    messages.extend(unusual.map(|word| ImportStep::from(no_equivalent(word))));
     let options = [format!("score={score}"), format!("id={id}")];
     Ok(match rest[..] {
         [dependent, primary] => {
@@ -170,7 +171,7 @@ fn colocation(id: &str, score: &str, rest: &[&str], messages: &mut Vec<ImportSte
     })
 }
 
-fn order(id: &str, rest: &[&str]) -> Result<Words, String> {
+fn order(id: &str, rest: &[&str]) -> Result<Words, Omission> {
     let (kind, rest) = match rest {
         [kind, rest @ ..] if kind.ends_with(':') => (score(kind), rest),
         _ => ("Mandatory".into(), rest),
@@ -199,7 +200,7 @@ fn order(id: &str, rest: &[&str]) -> Result<Words, String> {
 }
 
 /// `a ( b c ) d:promote` as `set ...` words. A bracket or a different role or action starts a new set.
-fn sets(tokens: &[&str], attribute: &str) -> Result<Words, String> {
+fn sets(tokens: &[&str], attribute: &str) -> Result<Words, Omission> {
     let mut translated = Words::new();
     let (mut members, mut qualifier, mut options) = (Words::new(), None::<String>, Vec::<&str>::new());
     let mut close = |members: &mut Words, qualifier: &Option<String>, options: &[&str]| {

@@ -5,6 +5,7 @@ mod resource;
 
 use std::collections::BTreeMap;
 
+use super::omission::Omission;
 use super::step::{
     ImportStep, ImportSteps, Removal, SourceTool, at, command, no_equivalent, owned, pair, unknown_value, unsupported,
     words,
@@ -234,11 +235,11 @@ impl CrmSession {
             (_, Some(level), _) => translate(level, rest, self.origin),
             _ => translate(if is_top { "configure" } else { &self.level }, words, self.origin),
         };
-        result.unwrap_or_else(|why| vec![ImportStep::LeftOut(why)])
+        result.unwrap_or_else(|why| vec![ImportStep::from(why)])
     }
 }
 
-fn translate(level: &str, words: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>, String> {
+fn translate(level: &str, words: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>, Omission> {
     let typed = format!("crm {level} {}", words[0]);
     let warning = |text: String| Ok(vec![ImportStep::Warning(text)]);
     match (level, words) {
@@ -271,7 +272,7 @@ fn translate(level: &str, words: &[&str], origin: SourceTool) -> Result<Vec<Impo
     }
 }
 
-fn configure(words: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>, String> {
+fn configure(words: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>, Omission> {
     Ok(match *words {
         ["location" | "colocation" | "collocation" | "order", ..] => constraint::steps(words, origin)?,
         ["delete" | "del" | "rm", ref ids @ ..] => {

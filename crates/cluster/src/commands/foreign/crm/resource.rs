@@ -1,5 +1,6 @@
 //! crmsh's definitions of resources, nodes and defaults, and the commands of its `resource` level.
 
+use super::super::omission::Omission;
 use super::super::options;
 use super::super::step::{
     ImportStep, OperationDefinition, Pairs, ResourceDefinition, SourceTool, Words, command, joined, no_equivalent,
@@ -27,7 +28,7 @@ fn sections<'a>(
     words: &[&'a str],
     implicit: &'a str,
     messages: &mut Vec<ImportStep>,
-) -> Result<Vec<AttributeSection<'a>>, String> {
+) -> Result<Vec<AttributeSection<'a>>, Omission> {
     let (mut found, mut current, mut rest) =
         (Vec::new(), AttributeSection { keyword: implicit, ..AttributeSection::default() }, words);
     while let Some((&word, after)) = rest.split_first() {
@@ -48,7 +49,7 @@ fn sections<'a>(
             (_, Some(("$id", _)), _) => {}
             (_, Some(("description", _)), _) if found.is_empty() => {}
             _ if word.starts_with('@') || word.starts_with("$id-ref=") => {
-                messages.push(ImportStep::LeftOut(unsupported(word)))
+                messages.push(ImportStep::from(unsupported(word)))
             }
             // crmsh allows blanks around `=`.
             (_, None, ["=", value, after @ ..]) => {
@@ -67,7 +68,7 @@ fn sections<'a>(
             _ if current.keyword != "op" && !found.is_empty() && super::is_name(word) => {
                 messages.push(ImportStep::Warning(format!("{word} has no value, and is not imported")));
             }
-            _ => return Err(format!("expected NAME=VALUE, found {word:?}")),
+            _ => return Err(Omission::NoAssignment { word: word.to_string() }),
         }
     }
     found.push(current);
@@ -94,7 +95,7 @@ fn conditional(sections: &[AttributeSection<'_>], id: Option<&str>, steps: &mut 
             ("meta", Some(_)) => ("resource meta", options::meta(&pairs, steps)),
             ("meta", None) => ("resource defaults", options::meta(&pairs, steps)),
             (keyword, _) => {
-                steps.push(ImportStep::LeftOut(no_equivalent(&format!("{keyword} rule"))));
+                steps.push(ImportStep::from(no_equivalent(&format!("{keyword} rule"))));
                 continue;
             }
         };
@@ -104,7 +105,7 @@ fn conditional(sections: &[AttributeSection<'_>], id: Option<&str>, steps: &mut 
 }
 
 /// A statement of the `configure` level that defines something other than a constraint.
-pub(super) fn definition(words: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>, String> {
+pub(super) fn definition(words: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>, Omission> {
     let mut messages = Vec::new();
     let mut steps = match *words {
         [keyword @ ("primitive" | "rsc_template"), id, agent, ref rest @ ..] => {
@@ -207,7 +208,7 @@ fn container_meta(id: &str, sections: &[AttributeSection<'_>], messages: &mut Ve
 }
 
 /// Translates crmsh's `node [$id=ID | ID:] NAME[:TYPE] [attributes ...] [utilization ...]`.
-fn node(words: &[&str], messages: &mut Vec<ImportStep>) -> Result<Vec<ImportStep>, String> {
+fn node(words: &[&str], messages: &mut Vec<ImportStep>) -> Result<Vec<ImportStep>, Omission> {
     let at =
         words.iter().position(|word| !word.ends_with(':') && !word.contains('=')).ok_or_else(|| unsupported("node"))?;
     let (name, kind) = words[at].split_once(':').unwrap_or((words[at], "member"));
@@ -224,7 +225,7 @@ fn node(words: &[&str], messages: &mut Vec<ImportStep>) -> Result<Vec<ImportStep
 }
 
 /// Translates crmsh's `alert ID PATH [attributes ...] [meta ...] [select KIND...] [to RECIPIENT]...`.
-fn alert(id: &str, path: &str, words: &[&str]) -> Result<Vec<ImportStep>, String> {
+fn alert(id: &str, path: &str, words: &[&str]) -> Result<Vec<ImportStep>, Omission> {
     let mut parts = words.split(|word| *word == "to");
     let mut halves = parts.next().unwrap_or_default().split(|word| *word == "select");
     let own = halves.next().unwrap_or_default().iter().map(|word| if *word == "attributes" { "options" } else { word });
@@ -239,7 +240,7 @@ fn alert(id: &str, path: &str, words: &[&str]) -> Result<Vec<ImportStep>, String
 }
 
 /// `set NAME VALUE` or `delete NAME` as `NAME=VALUE`; `None` for `show NAME`.
-pub(super) fn assignment(words: &[&str]) -> Result<Option<String>, String> {
+pub(super) fn assignment(words: &[&str]) -> Result<Option<String>, Omission> {
     match *words {
         ["set", name, value] => Ok(Some(format!("{name}={value}"))),
         ["delete", name] => Ok(Some(format!("{name}="))),
@@ -249,7 +250,7 @@ pub(super) fn assignment(words: &[&str]) -> Result<Option<String>, String> {
 }
 
 /// A command of the `resource` level.
-pub(super) fn operation(words: &[&str]) -> Result<Vec<ImportStep>, String> {
+pub(super) fn operation(words: &[&str]) -> Result<Vec<ImportStep>, Omission> {
     let set = |id: &str, name: &str, value: &str| command("resource meta", [id, &format!("{name}={value}")]);
     Ok(match *words {
         ["start", ref ids @ ..] => {

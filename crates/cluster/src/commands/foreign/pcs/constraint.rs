@@ -1,12 +1,13 @@
 //! `pcs constraint`.
 
 use super::super::crm::score;
+use super::super::omission::Omission;
 use super::super::step::{ImportStep, Removal, SourceTool, Words, no_equivalent, unsupported, words};
 use super::QUERIES;
 use super::arguments::PcsArguments;
 use crate::configuration::values::role;
 
-pub(super) fn steps(all: &[&str], arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, String> {
+pub(super) fn steps(all: &[&str], arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, Omission> {
     let origin = SourceTool::Pcs;
     let constraint = |mut words: Words| {
         words.extend((arguments.has("--force") && !arguments.has("--autocorrect")).then(|| "--force".to_owned()));

@@ -6,6 +6,7 @@ mod resource;
 
 use std::collections::BTreeMap;
 
+use super::omission::Omission;
 use super::options;
 use super::step::{
     ImportStep, ImportSteps, MemberDefinition, command, membership, no_equivalent, pair, pairs, unsupported,
@@ -98,7 +99,7 @@ impl PcsSession {
             }
             _ => translate(&arguments),
         };
-        let mut steps = result.unwrap_or_else(|why| vec![ImportStep::LeftOut(why)]);
+        let mut steps = result.unwrap_or_else(|why| vec![ImportStep::from(why)]);
         if steps.iter().any(ImportStep::is_change) {
             match arguments.value("-f") {
                 Some(file) => drop(self.file(file).unpushed.get_or_insert(line)),
@@ -145,7 +146,7 @@ impl PcsSession {
     }
 }
 
-fn translate(arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, String> {
+fn translate(arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, Omission> {
     let warning = |text: String| Ok(vec![ImportStep::Warning(text)]);
     let typed = |count: usize| format!("pcs {}", arguments.words[..count.min(arguments.words.len())].join(" "));
     match arguments.words[..] {
@@ -205,7 +206,7 @@ fn translate(arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, String> {
                 "alert recipient add",
                 [alert].into_iter().chain(pairs.filter(|word| !word.starts_with("description="))),
             );
-            let options = (count < rest.len()).then(|| ImportStep::LeftOut(no_equivalent(&rest[count..].join(" "))));
+            let options = (count < rest.len()).then(|| ImportStep::from(no_equivalent(&rest[count..].join(" "))));
             Ok([add].into_iter().chain(options).collect())
         }
         ["alert", ref rest @ ..] => {

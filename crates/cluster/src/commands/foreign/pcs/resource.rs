@@ -1,5 +1,6 @@
 //! `pcs resource` and `pcs stonith`.
 
+use super::super::omission::Omission;
 use super::super::options;
 use super::super::step::{
     ImportStep, OperationDefinition, Pairs, Removal, ResourceDefinition, SourceTool, command, no_equivalent, owned,
@@ -48,7 +49,7 @@ const CLONE_OPTIONS: [&str; 12] = [
     "promoted-node-max",
 ];
 
-pub(super) fn steps(arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, String> {
+pub(super) fn steps(arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, Omission> {
     let (subcommand, words) = (arguments.words[0], &arguments.words[1..]);
     let origin = SourceTool::Pcs;
     let each = |verb: &str, ids: &[&str]| ids.iter().map(|id| command("resource", [verb, id])).collect();
@@ -136,7 +137,7 @@ fn without_meta<'a, 'b>(words: &'a [&'b str]) -> &'a [&'b str] {
 }
 
 /// The pairs that a `defaults` command sets; none for a query.
-fn defaults(words: &[&str]) -> Result<Pairs, String> {
+fn defaults(words: &[&str]) -> Result<Pairs, Omission> {
     match *words {
         [verb, ..] if QUERIES.contains(&verb) => Ok(Vec::new()),
         ["set", "create" | "update", ..] if !words.contains(&"rule") => {
@@ -176,7 +177,7 @@ struct CloneWrapper<'a> {
     meta: Pairs,
 }
 
-fn create(id: &str, agent: String, words: &[&str], arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, String> {
+fn create(id: &str, agent: String, words: &[&str], arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, Omission> {
     let (origin, adds_only_monitors) = (SourceTool::Pcs, arguments.has("--no-default-ops"));
     let mut definition =
         ResourceDefinition { id: id.into(), agent, origin, adds_only_monitors, ..ResourceDefinition::default() };
@@ -224,7 +225,7 @@ fn sections<'a>(
     words: &[&'a str],
     into: &mut ResourceDefinition,
     is_future: bool,
-) -> Result<Option<CloneWrapper<'a>>, String> {
+) -> Result<Option<CloneWrapper<'a>>, Omission> {
     let (mut section, mut wrapper, mut is_master_flag) = ("", None::<CloneWrapper<'a>>, false);
     for &word in words {
         let found = word.split_once('=').filter(|(name, _)| !name.is_empty()).map(|(name, value)| pair(name, value));
@@ -250,13 +251,13 @@ fn sections<'a>(
             (_, Some(found), "", _) => into.parameters.push(found),
             (_, Some(found), _, _) => match into.operations.last_mut() {
                 Some(operation) => operation.options.push(found),
-                None => return Err(format!("expected the name of an operation, found {word:?}")),
+                None => return Err(Omission::NoOperation { word: word.to_string() }),
             },
             (_, None, "op", _) => into.operations.push(OperationDefinition { name: word.into(), options: Vec::new() }),
             (_, None, "clone", Some(wrapper)) if wrapper.id.is_none() && wrapper.meta.is_empty() => {
                 wrapper.id = Some(word)
             }
-            _ => return Err(format!("expected NAME=VALUE, found {word:?}")),
+            _ => return Err(Omission::NoAssignment { word: word.to_string() }),
         }
     }
     // With `--master`, pcs 0.9 gives all meta attributes to the master.
