@@ -6,6 +6,7 @@ use super::{Catalog, CatalogError, Disk, DiskId, GrantChange, Tombstone, Volume}
 use crate::commands::{self, limits};
 use crate::configuration::Configuration;
 use crate::scheduler::{bans, effective};
+use crate::state::catalog::kept_services::KeptServices;
 use crate::state::catalog::transaction::{COPIES_LEVEL, SAFETY_LEVEL, Transaction, grant_version};
 use crate::state::log_command::LogCommand;
 use crate::state::storage::StorageEvent;
@@ -171,6 +172,10 @@ impl<'a> Edit<'a> {
         }
         // This change could hide that a request has reached its goal.
         super::end_requests(&mut self);
+        let previous = self.state.configuration().filter(|_| self.has_safety_level());
+        let kept_services = previous
+            .zip(self.configuration.as_mut())
+            .and_then(|(previous, next)| KeptServices::remove(&previous.services, &mut next.services));
         let (before, after) = (self.state.catalog(), &self.catalog);
         let volumes = changes(&before.volumes, &after.volumes);
         let moves = |name: &String| bans::differs(before.volumes.get(name), after.volumes.get(name));
@@ -199,6 +204,7 @@ impl<'a> Edit<'a> {
                 .map(|it| it.id)
                 .filter(|id| after.request(*id).is_none())
                 .collect(),
+            kept_services,
             level: self.level,
         };
         let description = limits::truncate_command(self.descriptions.join("; "));

@@ -314,7 +314,9 @@ impl ClusterState {
     /// The entry cannot be decoded. The caller must not apply any later entry.
     pub fn try_apply(&mut self, by: LeaderId, entry: &Entry) -> Result<Result<(), Refusal>, UndecodableEntry> {
         Ok(match LogCommand::decode(entry, self.required_level())? {
-            LogCommand::Catalog { transaction, revision } => self.apply_transaction(*transaction, revision.as_deref()),
+            LogCommand::Catalog { transaction, revision } => {
+                self.apply_transaction(*transaction, revision.map(|it| *it))
+            }
             LogCommand::Copies { resource, entry } => {
                 self.grants.apply_copy_entry(&resource, &entry).map_err(Refusal::from)
             }
@@ -322,12 +324,17 @@ impl ClusterState {
         })
     }
 
-    fn apply_transaction(&mut self, transaction: Transaction, revision: Option<&NewRevision>) -> Result<(), Refusal> {
+    fn apply_transaction(&mut self, transaction: Transaction, revision: Option<NewRevision>) -> Result<(), Refusal> {
         if !transaction.fits(self) {
             return Err(Refusal::Known);
         }
-        if let Some((from, revision)) = revision {
-            self.configure(*from, revision)?;
+        if let Some((from, mut revision)) = revision {
+            if let Some(kept) = transaction.kept_services {
+                let whole =
+                    self.configuration().and_then(|it| kept.restore(&it.services, &revision.configuration.services));
+                revision.configuration.services = whole.ok_or(Refusal::Revision { from, latest: self.revision() })?;
+            }
+            self.configure(from, revision)?;
         }
         transaction.apply(self);
         Ok(())
@@ -341,7 +348,7 @@ impl ClusterState {
             Entry::Dismiss { node } => self.remove_member(node),
             Entry::Votes { node, votes } => self.set_votes(node, *votes),
             Entry::Start { node, incarnation } => self.record_start(node, *incarnation),
-            Entry::Configure { from, revision } => self.configure(*from, revision),
+            Entry::Configure { from, revision } => self.configure(*from, revision.clone()),
             Entry::Report(report) => {
                 self.validate_report(report)?;
                 self.timeline.on_report(&self.status, report);
@@ -479,13 +486,13 @@ impl ClusterState {
         if history::is_duplicate_or_stale(&self.status, report) { Err(Refusal::Known) } else { Ok(()) }
     }
 
-    fn configure(&mut self, from: u64, revision: &Revision) -> Result<(), Refusal> {
+    fn configure(&mut self, from: u64, revision: Revision) -> Result<(), Refusal> {
         let latest = self.revision();
         if from != latest {
             return Err(Refusal::Revision { from, latest });
         }
-        self.revisions.push(Arc::new(Revision { number: latest + 1, ..revision.clone() }));
-        self.timeline.on_revision(revision);
+        self.timeline.on_revision(&revision);
+        self.revisions.push(Arc::new(Revision { number: latest + 1, ..revision }));
         let surplus = self.revisions.len().saturating_sub(REVISIONS_MAX);
         self.revisions.drain(..surplus);
         Ok(())

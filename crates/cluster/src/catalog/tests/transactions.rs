@@ -95,3 +95,15 @@ fn configuration_change_cannot_remove_the_resource_of_a_volume() {
         assert_eq!(check_volumes_are_kept(cluster.state.catalog(), &before, &after).is_ok(), is_allowed, "{command}");
     }
 }
+
+#[test]
+fn entry_has_only_the_changed_resources_once_all_members_can_apply_that() {
+    for (mut cluster, sent) in [(Cluster::new(), 3), (Cluster::new().at_safety_level(), 1)] {
+        cluster.configure("resource create one Dummy\nresource create two Dummy");
+        let entry = proposal(&mut cluster, |edit| edit.configure("resource create web Dummy", "test").unwrap());
+        assert!(matches!(&entry, Entry::Configure { revision, .. } if revision.configuration.services.len() == sent));
+        assert!(cluster.apply(&entry));
+        let services = &cluster.state.configuration().unwrap().services;
+        assert_eq!(services.iter().map(|it| it.id.as_str()).collect::<Vec<_>>(), ["one", "two", "web"]);
+    }
+}

@@ -3,6 +3,7 @@
 mod attachment;
 mod error;
 mod export;
+pub(crate) mod kept_services;
 mod requests;
 pub(crate) mod transaction;
 mod types;

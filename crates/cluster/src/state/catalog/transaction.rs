@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::kept_services::KeptServices;
 use super::{Catalog, DiskId, Pool, RequestRecord, Tombstone, Volume};
 use crate::state::log_command::LogCommand;
 use crate::state::storage::StorageEvent;
@@ -81,6 +82,9 @@ pub(crate) struct Transaction {
     pub(crate) requests: Vec<RequestRecord>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) removed_requests: Vec<u64>,
+    /// The resources that the entry's configuration leaves out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) kept_services: Option<KeptServices>,
     /// The level that every member needs from this transaction on, if that is above 1.
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) level: u32,
