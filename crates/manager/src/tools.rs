@@ -112,7 +112,7 @@ impl Manager {
 
     fn read_attribute(&self, subject: &AttributeScope, name: &str) -> ToolReply {
         let state = self.consensus().state().borrow().clone();
-        let written = effective::written(&state);
+        let written = std::cell::LazyCell::new(|| effective::written(&state));
         let permanent =
             |node: &str| written.nodes.iter().find(|known| known.name == node)?.attributes.get(name).cloned();
         let transient = |node: &str| state.status.nodes.get(node)?.attributes.get(name).cloned();

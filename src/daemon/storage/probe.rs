@@ -1,6 +1,7 @@
 //! What a command asks the nodes about a volume: whether they can take it, and how far they are.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Read};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -265,7 +266,7 @@ fn inspect_host(node: &Node, needs: &Needs, uses_fuse: Result<bool, devices::Fro
         host.ports.extend(resource.peers.iter().map(|peer| peer.my_address.port));
     }
     for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
-        host.ports.extend(listening_ports(&fs::read_to_string(table).unwrap_or_default()));
+        host.ports.extend(fs::File::open(table).map(listening_ports).unwrap_or_default());
     }
     host
 }
@@ -365,12 +366,13 @@ fn effective_capabilities() -> u64 {
 }
 
 /// The ports in the state LISTEN, from the text of `/proc/net/tcp`. Binding each port instead could make another program's bind fail.
-fn listening_ports(table: &str) -> Vec<u16> {
+fn listening_ports(table: impl Read) -> Vec<u16> {
     let port = |line: &str| match line.split_whitespace().take(4).collect::<Vec<_>>()[..] {
         [_, local, _, "0A"] => u16::from_str_radix(local.rsplit(':').next()?, 16).ok(),
         _ => None,
     };
-    table.lines().filter_map(port).collect()
+    // The kernel lists the listeners first, and the connections after them are expensive to read.
+    BufReader::new(table).lines().skip(1).map_while(|line| port(&line.ok()?)).collect()
 }
 
 /// Asks all nodes whether they could take over the copy on `old`.
@@ -416,10 +418,9 @@ mod tests {
     fn port_is_taken_only_by_a_listener() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         assert!(
-            listening_ports(&fs::read_to_string("/proc/net/tcp").unwrap())
-                .contains(&listener.local_addr().unwrap().port())
+            listening_ports(fs::File::open("/proc/net/tcp").unwrap()).contains(&listener.local_addr().unwrap().port())
         );
         let table = "sl local_address rem_address st\n0: 0100007F:4268 00000000:0000 0A 0\n1: 0100007F:4269 0100007F:1 01 0\n2: x:y z 0A\n3:";
-        assert_eq!(listening_ports(table), [17_000]);
+        assert_eq!(listening_ports(table.as_bytes()), [17_000]);
     }
 }

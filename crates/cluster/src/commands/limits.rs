@@ -1,6 +1,6 @@
 //! Limits on the size of the configuration and of its history.
 //!
-//! Every member keeps both in memory, and each change sends the whole configuration through the log. A change is checked before it
+//! Every member keeps both in memory, and a configuration command sends the whole configuration through the log. A change is checked before it
 //! is proposed. Applying a log entry and loading a store check nothing, so a stored configuration always loads.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,7 +88,7 @@ const LIMITS: [Limit; 6] = [
     (CONDITIONS_MAX, |it| rules(it).map(conditions).sum(), LimitExceeded::Conditions),
     (STORED_KIB_MAX, |it| stored_bytes(it).div_ceil(1024), LimitExceeded::Stored),
     (EXPANDED_KIB_MAX, |it| inherited_bytes(it).div_ceil(1024), LimitExceeded::Expanded),
-    (EXPANDED_KIB_MAX, |it| stored_bytes(&domain::compile(it)).div_ceil(1024), LimitExceeded::Expanded),
+    (EXPANDED_KIB_MAX, |it| expanded_bytes(it).div_ceil(1024), LimitExceeded::Expanded),
     (TEXT_KIB_MAX, |it| stored_bytes(&commands::render(it).join("\n")).div_ceil(1024), LimitExceeded::Text),
 ];
 
@@ -168,6 +168,12 @@ pub(crate) fn constraint_count(it: &Configuration) -> usize {
 
 fn stored_bytes(value: &impl Serialize) -> usize {
     serde_json::to_vec(value).map_or(0, |json| json.len())
+}
+
+/// The size with templates and policies expanded. It is 0 without them, because the lower limit of the stored form then applies.
+fn expanded_bytes(configuration: &Configuration) -> usize {
+    let is_plain = configuration.templates.is_empty() && configuration.policies.is_empty();
+    if is_plain { 0 } else { stored_bytes(&domain::compile(configuration)) }
 }
 
 /// What resources inherit from templates. It is computed without expanding them, which could take gigabytes.

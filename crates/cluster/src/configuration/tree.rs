@@ -44,6 +44,14 @@ pub(crate) fn root<'a>(services: &'a [Service], id: &str) -> Option<&'a Service>
     services.iter().find(|service| service.id == id || find(children(service), id).is_some())
 }
 
+/// The result of [`root`] for every id.
+pub(crate) fn roots(services: &[Service]) -> std::collections::BTreeMap<&str, &Service> {
+    services
+        .iter()
+        .flat_map(|root| all(std::slice::from_ref(root)).into_iter().map(move |it| (it.id.as_str(), root)))
+        .collect()
+}
+
 /// The group or clone that directly contains `id`.
 pub(crate) fn parent<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
     let contains = |service: &Service| children(service).iter().any(|part| part.id == id);

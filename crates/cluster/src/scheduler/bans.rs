@@ -17,8 +17,9 @@ pub(crate) fn add_bans(configuration: &mut Configuration, state: &ClusterState) 
     if volumes.is_empty() {
         return;
     }
+    let roots = tree::roots(&configuration.services);
     for (service, resource) in effective::volumes(configuration) {
-        let Some((volume, root)) = volumes.get(&resource).zip(tree::root(&configuration.services, &service)) else {
+        let Some((volume, root)) = volumes.get(&resource).zip(roots.get(service.as_str())) else {
             continue;
         };
         for node in configuration.nodes.iter().map(|node| &node.name) {

@@ -40,7 +40,9 @@ impl Scheduler<'_> {
         let attribute = format!("master-{}", self[part].name());
         // Older clusters put an instance number in the attribute, even for anonymous clones.
         let is_numbered = |name: &str| name.strip_prefix(&attribute).is_some_and(|rest| rest.starts_with(':'));
-        let entry = self[node].attributes.iter().find(|(name, _)| **name == attribute || is_numbered(name));
+        let mut similar =
+            self[node].attributes.range(attribute.clone()..).take_while(|it| it.0.starts_with(&attribute));
+        let entry = similar.find(|(name, _)| **name == attribute || is_numbered(name));
         entry.map(|(_, text)| Score::parse_lenient(text))
     }
 

@@ -26,7 +26,6 @@ use shimai_io::task::spawn;
 impl MemberTask {
     /// Reloads the fence devices from the current configuration.
     pub(super) fn reload_fence_devices(&mut self) {
-        self.self_fence.recheck_now();
         self.recheck_fence_devices();
         self.find_unfencing_devices();
         let configuration = effective::configuration(&self.state);
@@ -35,6 +34,7 @@ impl MemberTask {
             self.withdraw_fencing();
         }
         let (devices, errors) = FenceDevice::all_of(&configuration, &self.node);
+        self.self_fence.set_devices(&devices);
         for error in errors {
             tracing::warn!("{error}");
         }

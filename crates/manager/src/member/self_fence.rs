@@ -16,7 +16,6 @@ use crate::fencing::pill::PillError;
 use crate::fencing::slot_watcher::{SlotSettings, SlotWatcher};
 use crate::fencing::watchdog::{STOP_FEEDING_ATTRIBUTE, TIMEOUT_ATTRIBUTE, WHOLE_NODE_ATTRIBUTE};
 use crate::fencing::watchdog_feeder::WatchdogFeeder;
-use shimai_cluster::effective;
 use shimai_cluster::fencing::built_in::{POISON_PILL, WATCHDOG, guards_whole_node, timeout_of};
 use shimai_cluster::fencing::device::FenceDevice;
 use shimai_cluster::fencing::slot::SelfFenceAction;
@@ -34,6 +33,8 @@ const IDLE_FEED_AHEAD: Duration = Duration::from_secs(2);
 /// The state of this node's watchdog and poison-pill slots.
 #[derive(Debug, Default)]
 pub(super) struct SelfFence {
+    /// The fence devices that this node may use.
+    devices: Vec<FenceDevice>,
     feeder: Option<WatchdogFeeder>,
     /// Whether `whole-node` is set: another manager runs services here, so the node never counts as empty.
     is_whole_node: bool,
@@ -50,6 +51,12 @@ impl SelfFence {
         self.feeder.as_ref().map(WatchdogFeeder::timeout)
     }
 
+    /// Takes the fence devices of a new configuration.
+    pub(super) fn set_devices(&mut self, devices: &[FenceDevice]) {
+        self.devices = devices.to_vec();
+        self.recheck_now();
+    }
+
     /// Makes the next pass check the configuration immediately.
     pub(super) fn recheck_now(&mut self) {
         self.checked_at = None;
@@ -64,7 +71,7 @@ impl MemberTask {
             return;
         }
         self.self_fence.checked_at = Some(now);
-        let devices = FenceDevice::all_of(&effective::configuration(&self.state), &self.node).0;
+        let devices = self.self_fence.devices.clone();
         let watchdog_devices =
             || devices.iter().filter(|device| device.agent == WATCHDOG && device.hosts.names(&self.node));
         self.self_fence.is_whole_node = watchdog_devices().any(|device| guards_whole_node(&device.parameters));
