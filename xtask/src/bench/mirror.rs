@@ -24,7 +24,7 @@ pub(crate) fn mirror() -> Result<()> {
     let (alone, qemu) = (start_warm_server(Setup::standalone(Store::Direct))?, Server::qemu_mirror()?);
     heading(COLUMNS);
     let [own, others @ ..] = rounds::<_, 4>(|side| Load::WRITE.run_on([&pair, &unflushed, &alone, &qemu][side]))?;
-    for (theirs, (peer, least)) in others.iter().zip([("`disk-flushes no`", 0.9), ("one node", 0.45), (QEMU, 3.0)]) {
+    for (theirs, (peer, least)) in others.iter().zip([("`disk-flushes no`", 0.9), ("one node", 0.45), (QEMU, 4.0)]) {
         println!("{}", row("random write 4 KiB, depth 32", RATE, &own, (peer, theirs), AtLeast(least)));
     }
     for (job, flush_every) in [("random write 4 KiB, depth 1", 0), ("random write 4 KiB, then flush, depth 1", 1)] {
