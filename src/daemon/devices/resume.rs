@@ -85,6 +85,8 @@ pub(in crate::daemon) enum TakeoverError {
     Resource(#[from] RequestError),
     #[error("the cluster manages the resource, but does not grant it")]
     NotGranted,
+    #[error("the previous daemon has left no record that it was the only Primary and had every write on its disks")]
+    NoRecord,
     #[error(
         "{CRASHES_MAX} daemons in a row have crashed soon after taking over {0}, so one of its requests may be the cause"
     )]
@@ -173,9 +175,9 @@ pub(in crate::daemon) async fn prepare(node: &Node) -> Takeover {
                 node.predecessors.insert(name.clone(), Predecessor { record, deadline, outcome });
             }
             None if was_primary || !handed.contains_key(name) => {
-                let why = "the previous daemon has left no record that it was the only Primary and had every write on its disks";
+                let why = TakeoverError::NoRecord;
                 tracing::warn!(resource = name, "this node does not continue as Primary: {why}");
-                result = Some(Err(why.to_owned()));
+                result = Some(Err(why));
             }
             None => {}
         }

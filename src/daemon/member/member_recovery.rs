@@ -22,6 +22,7 @@ use super::member_backup::IdentityBackup;
 use super::node::Node;
 use crate::cluster::grants::SELF_STOP_TIMEOUT;
 use crate::cluster::report::timeline::format_event;
+use crate::daemon::host::error::RequestError;
 use crate::daemon::host::membership::directory;
 use crate::daemon::host::membership::{MemberFile, StoreProblem};
 use crate::daemon::host::node::ShutdownPhase;
@@ -183,7 +184,7 @@ async fn stop_services_and_manager(node: &Arc<Node>, manager: Arc<Manager>) -> b
 /// Asks the other members for a new store, and pauses if that fails. Returns whether it worked.
 async fn rejoin(node: &Node, reason: &str) -> bool {
     let attempt = async {
-        let (dir, others) = (directory(node), MemberFile::read(node)?.others);
+        let (dir, others) = (directory(node), MemberFile::read(node).map_err(|problem| problem.to_string())?.others);
         if others.is_empty() {
             return Err(
                 "no other member is known; run `shimai cluster destroy --force`, and create or join a cluster".into()

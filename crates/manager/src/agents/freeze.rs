@@ -46,13 +46,6 @@ pub enum FreezeError {
     Thaw(PathBuf, FileSystemError),
 }
 
-/// The cluster log records the failure of a snapshot as text.
-impl From<FreezeError> for String {
-    fn from(error: FreezeError) -> Self {
-        error.to_string()
-    }
-}
-
 /// The file system of a volume, mounted on this node.
 #[derive(Clone)]
 pub struct MountedFileSystem {

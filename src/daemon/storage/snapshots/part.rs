@@ -68,7 +68,7 @@ pub(super) async fn build(node: Arc<Node>, volume: String, disk: DiskId, version
         tracing::warn!(resource = task.volume, "cannot take a snapshot: {reason}");
     }
     calls.reply(outcome.as_ref().map(|_| ()));
-    let outcome = outcome.map_err(SnapshotError::Resource);
+    let outcome = outcome.map_err(|error| error.to_string());
     drop(calls);
     crash_point("snapshot:built");
     // Only the coordinator knows whether the part is of the right instant.

@@ -116,8 +116,7 @@ pub(in crate::daemon) fn check(name: &str, volume: &Volume) -> Result<(), Catalo
         (copy.node_id, copy.disk.path) = (node_id, "/disk".into());
         host(node, &copy, SocketAddr::new(IpAddr::from([192, 0, 2, 1 + node_id]), 7788), set)
     };
-    let text =
-        resource(name, &with_resync_handlers(name, volume), &(0..).zip(nodes).map(example).collect::<String>(), set);
+    let text = resource(name, volume, &(0..).zip(nodes).map(example).collect::<String>(), set);
     let config = Config::load("volume.res", &MemoryFiles::single("volume.res", text))
         .map_err(|errors| invalid(errors.first().map(|error| error.kind.to_string()).unwrap_or_default()))?;
     let resource = config.resolve(name, "a").map_err(|error| invalid(error.to_string()))?;
