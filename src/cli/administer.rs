@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use super::arguments::{Arguments, Command, Events, Status};
 use super::client::{ClientError, daemon_info, send_request};
 use super::configuration::path_for_daemon;
+use super::differences;
 use super::language::translated;
 use super::poll::poll_responses;
 use super::progress::{Progress, ProgressLine};
-use super::{differences, storage};
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::{RenderOptions, ResourceStatus, json_with, proc_drbd, shell, text};
 use crate::control::{Request, Response, Verb};
@@ -37,9 +37,7 @@ pub fn run_admin_command(arguments: &Arguments, mut request: Request) -> anyhow:
     }
     let is_read_only = request.verb.only_looks();
     let is_prose = is_prose(&request);
-    let waits = request.verb.waits() && !request.options.now
-        || differences::is_long_running(&request)
-        || storage::is_long_running(&request);
+    let waits = request.verb.waits() && !request.options.now || differences::is_long_running(&request);
     let has_own_timeout = request.options.words.iter().any(|word| crate::cluster::commands::is_wait_option(word));
     let deadline = arguments.common.deadline(waits || has_own_timeout);
     let trial = std::time::Duration::from_secs(request.options.trial_seconds.unwrap_or(0).into());

@@ -93,8 +93,8 @@ fn execute(arguments: &Arguments) -> anyhow::Result<u8> {
             {
                 return Ok(exit);
             }
-            if let Some(result) = super::storage::perform_group_command(arguments, &group.words()) {
-                return result;
+            if let Some(exit) = super::storage::perform_group_command(arguments, &group.words()) {
+                return Ok(exit);
             }
             if let Group::Timeline(_) = group {
                 return timeline::timeline(&arguments.common, &group.words());
@@ -181,7 +181,7 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
         Command::Devices(command) => device::perform(common, command),
         Command::Map(options) => map::map(options),
         Command::Watching(monitoring::MonitoringCommand::Storage(command)) => {
-            super::storage::perform(arguments, command)
+            Ok(super::storage::perform(arguments, command))
         }
         Command::Watching(command) => monitoring::perform(common, command),
         Command::Import(options) => import::import(common, options),

@@ -14,7 +14,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Getting started",
         &["status", "why", "create-md", "up", "primary", "secondary", "down", "demo", "import", "help"],
     ),
-    ("Volumes on a cluster", &["volume", "snapshot", "pool", "schedule", "run-as-root"]),
+    ("Volumes on a cluster", &["volume", "snapshot", "pool", "schedule", "operation", "run-as-root"]),
     (
         "Volume commands",
         &[

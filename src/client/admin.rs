@@ -150,7 +150,7 @@ pub(crate) fn run_manager_command<'a>(
 
 /// Connects to the admin socket. Retries briefly, because a starting or stopping daemon holds its lock without a
 /// socket.
-fn connect(socket: &Path) -> Result<UnixStream, ClientError> {
+pub(crate) fn connect(socket: &Path) -> Result<UnixStream, ClientError> {
     let deadline = Instant::now() + LOCK_WITHOUT_SOCKET_TIMEOUT;
     loop {
         let source = match UnixStream::connect(socket) {

@@ -212,6 +212,7 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     spawn(telemetry::export(Arc::clone(&node)));
     crate::daemon::resources::open_ports::warnings(&node).iter().for_each(|warning| tracing::warn!("{warning}"));
     spawn(crate::daemon::resources::storage_reports::publish(Arc::clone(&node)));
+    spawn(crate::daemon::service::storage_commands::continue_evacuations(Arc::clone(&node)));
     spawn(feed_systemd_watchdog());
     let _device_socket = devices::listen(Arc::clone(&node))?;
     let server = spawn(server::serve(Arc::clone(&node), listener));

@@ -11,9 +11,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::check::{Check, CheckScope, failure_reason};
-use super::storage_view::StorageView;
 use super::{Report, ResourceReport};
-use crate::cluster::catalog::job_name;
+use crate::api::view::StorageView;
 use crate::cluster::report::isolation::UNKNOWN;
 use crate::cluster::report::overview::Overview;
 use crate::control::copies::CopyStatus;
@@ -295,7 +294,7 @@ fn add_storage_samples(samples: &mut Samples<'_>, storage: &StorageView) {
                 ("shimai_schedule_failed", schedule.last_error.is_some().into()),
             ];
             // Prometheus reserves the label `job`.
-            samples.all(&[name, ("schedule", job_name(schedule.job))], &rows);
+            samples.all(&[name, ("schedule", schedule.job.name())], &rows);
         }
     }
 }

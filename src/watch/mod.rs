@@ -13,6 +13,7 @@ pub mod metrics;
 pub mod runbook;
 pub mod screen;
 pub mod snmp;
+pub(crate) mod storage_query;
 pub(crate) mod storage_text;
 pub(crate) mod storage_view;
 #[cfg(test)]

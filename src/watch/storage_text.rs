@@ -1,7 +1,7 @@
 //! The text about pools and catalog volumes in `status` and `why`.
 
 use super::Warning;
-use super::storage_view::{CopyView, PoolView, StorageView, VolumeView};
+use crate::api::view::{CopyView, PoolView, StorageView, VolumeView};
 use crate::cluster::catalog::{
     Catalog, MountState, Operation, OperationKind, SnapshotState, Stage, Volume, format_size, job_name,
 };
@@ -196,7 +196,9 @@ fn list<'a>(nodes: impl Iterator<Item = &'a String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::catalog::{Failure, PoolUsage, Progress};
+    use crate::api::build;
+    use crate::api::view::PoolUsage;
+    use crate::cluster::catalog::{Failure, Progress};
 
     fn catalog(change: impl FnOnce(&mut Volume)) -> Catalog {
         let (mut catalog, mut volume) = (Catalog::default(), Volume::default());
@@ -247,8 +249,8 @@ mod tests {
         {
             let mut usage = PoolUsage::default();
             (usage.is_thin, usage.used_percent) = (is_thin, percent);
-            let pools = vec![PoolView { usage: Some(usage), disks, ..PoolView::default() }];
-            assert_eq!(StorageView { pools, ..StorageView::default() }.pool_warnings().len(), warnings);
+            let pools = [build!(PoolView { usage: Some(usage), disks })];
+            assert_eq!(crate::watch::storage_view::pool_warnings(&pools).len(), warnings);
         }
     }
 }

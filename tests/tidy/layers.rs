@@ -21,7 +21,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("nbd", &[]),
     // `cluster` receives the state of volumes as plain values, without importing replication code.
     ("cluster", &["model"]),
-    ("watch", &["model", "control", "cluster"]),
+    ("released", &["api", "cluster"]),
+    ("watch", &["model", "api", "released", "control", "cluster"]),
     ("replica", &["model", "metadata", "wire", "control", "activity_log", "bitmap", "generation"]),
     ("engine", &["model", "io", "metadata", "wire", "control", "nbd", "replica"]),
     ("client", &["io", "control", "nbd"]),
@@ -31,8 +32,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "daemon",
         &[
-            "backup", "model", "io", "metadata", "wire", "config", "control", "replica", "engine", "cluster",
-            "manager", "watch",
+            "api", "released", "backup", "model", "io", "metadata", "wire", "config", "control", "replica", "engine",
+            "cluster", "manager", "watch",
         ],
     ),
     // `cli` reaches the daemon only through `control`. It uses `engine` for offline metadata, `wire` for
@@ -40,6 +41,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
+            "api",
+            "released",
             "model::state",
             "model::generation_id",
             "model::ids",

@@ -103,6 +103,8 @@ pub enum Note {
     SiteMoved { node: String, volume: String },
     #[error("{volume} follows the two-copy rules again")]
     ConvertedToPair { volume: String },
+    #[error("{volume} follows the multi-copy rules now")]
+    ConvertedToMultiCopy { volume: String },
     #[error("no volume of the cluster's log has {node} as a host")]
     Evacuated { node: String },
     #[error("created the snapshot {volume}@{snapshot}")]

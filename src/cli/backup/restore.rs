@@ -9,13 +9,13 @@ use anyhow::{Context, Result, bail, ensure};
 use super::qcow2::{CLUSTER_BYTES, TABLE_CLUSTERS};
 use super::take::Printer;
 use super::{Restore, status};
+use crate::api::{self, PrepareRestore, Reply, build};
 use crate::backup::pipeline::Pipeline;
 use crate::backup::{BackupDirectory, Chain};
 use crate::cli::arguments::Common;
 use crate::cli::client::manager_request;
 use crate::cli::nbd::{Connection, ExportAddress};
 use crate::cli::{confirmation, storage};
-use crate::cluster::catalog::StorageCommand;
 use crate::cluster::storage::RESTORE_NOTE;
 use crate::control::{Request, Response, Verb};
 use crate::io::date::date;
@@ -117,11 +117,11 @@ fn exports(common: &Common, name: &str, chains: &[(u16, Chain)], begins: bool) -
     });
     let mut exports = exports.collect::<Result<Vec<ExportAddress>>>()?;
     if has_user_check(common)? {
-        let check = StorageCommand::PrepareRestore { resource: name.into(), is_forced: common.added.force, begins };
-        for response in super::send_request(common, storage::request(&check))? {
-            if let (Response::Text(warning), false) = (response, begins) {
-                remark!("{warning}");
-            }
+        let check = build!(PrepareRestore { resource: name.into(), force: common.added.force, begins });
+        let reply =
+            storage::call(&common.socket(), &api::Request::PrepareRestore(check), common.deadline(false), &mut drop)?;
+        if let (Reply::Change(change), false) = (reply, begins) {
+            change.lines().for_each(|warning| remark!("{warning}"));
         }
         exports.iter_mut().for_each(|address| address.export += EXCLUSIVE);
     } else if let Some(number) = open {

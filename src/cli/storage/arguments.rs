@@ -4,6 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, ValueHint};
 
+use super::flags::{ChangeFlags, SnapshotFlags, VolumeFlags};
+use crate::api::Id;
 use crate::cluster::catalog::{parse_interval, parse_size};
 
 /// Commands on the storage that the cluster's log defines.
@@ -21,6 +23,9 @@ pub enum StorageArguments {
     /// Run snapshots, backups or a verify at an interval
     #[command(subcommand)]
     Schedule(ScheduleArguments),
+    /// List the running and recent changes, or wait for one
+    #[command(subcommand)]
+    Operation(OperationArguments),
 }
 
 /// The output format of a list.
@@ -37,7 +42,7 @@ pub struct NewVolumeArguments {
     /// The pool for the disks
     #[arg(long)]
     pub(super) pool: Option<String>,
-    /// The number of copies, from 2 to 5; by default 2, or one on each of --nodes
+    /// The number of copies, from 1 to 5; by default 2, or one on each of --nodes
     #[arg(long, value_name = "N")]
     pub(super) copies: Option<usize>,
     /// The nodes for the copies; by default those with the most free space
@@ -52,6 +57,12 @@ pub struct NewVolumeArguments {
     /// A virtual IP that follows the Primary
     #[arg(long, value_name = "ADDRESS")]
     pub(super) vip: Option<String>,
+    /// Follow the multi-copy rules even with two copies
+    #[arg(long)]
+    pub(super) multi_copy: bool,
+    /// Set a label; this option can be repeated
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_label)]
+    pub(super) labels: Vec<(String, String)>,
 }
 
 /// The options that `volume add-copy` and `volume replace-copy` share.
@@ -80,9 +91,20 @@ pub enum VolumeArguments {
         /// Options of a .res file, such as protocol=A, or tls=no
         #[arg(value_name = "OPTION=VALUE", value_parser = parse_option)]
         options: Vec<(String, String)>,
+        /// Succeed without a change if it exists already
+        #[arg(long)]
+        if_not_exists: bool,
+        #[command(flatten)]
+        flags: ChangeFlags,
     },
     /// List the volumes
-    List(Format),
+    List {
+        /// List only those with this label
+        #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_label)]
+        labels: Vec<(String, String)>,
+        #[command(flatten)]
+        format: Format,
+    },
     /// Show one volume with its copies, snapshots and schedules
     Show {
         /// Name of the volume
@@ -95,8 +117,13 @@ pub enum VolumeArguments {
         /// Name of the volume
         name: String,
         /// Options of a .res file, such as c-max-rate=500M
-        #[arg(value_name = "OPTION=VALUE", value_parser = parse_option, required = true)]
+        #[arg(value_name = "OPTION=VALUE", value_parser = parse_option, required_unless_present = "labels")]
         options: Vec<(String, String)>,
+        /// Set a label, or remove it with an empty value
+        #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_label)]
+        labels: Vec<(String, String)>,
+        #[command(flatten)]
+        flags: VolumeFlags,
     },
     /// Enlarge a volume and its file system while they are in use
     Grow {
@@ -105,6 +132,8 @@ pub enum VolumeArguments {
         /// The new size with its unit, such as 20G
         #[arg(long, value_parser = parse_size)]
         size: u64,
+        #[command(flatten)]
+        flags: VolumeFlags,
     },
     /// Delete a volume with its data and snapshots
     #[command(arg = crate::cli::added_options::force_despite_users())]
@@ -117,6 +146,11 @@ pub enum VolumeArguments {
         /// Do not ask for confirmation
         #[arg(long, short = 'y')]
         yes: bool,
+        /// Succeed without a change if it does not exist
+        #[arg(long)]
+        if_exists: bool,
+        #[command(flatten)]
+        flags: VolumeFlags,
     },
     /// Create a volume from a snapshot
     Clone {
@@ -130,6 +164,14 @@ pub enum VolumeArguments {
         /// Options of a .res file, such as protocol=A, or tls=no
         #[arg(value_name = "OPTION=VALUE", value_parser = parse_option)]
         options: Vec<(String, String)>,
+        /// The size with its unit; by default that of the snapshot
+        #[arg(long, value_parser = parse_size)]
+        size: Option<u64>,
+        /// Succeed without a change if it exists already
+        #[arg(long)]
+        if_not_exists: bool,
+        #[command(flatten)]
+        flags: SnapshotFlags,
     },
     /// Take over a resource of the .res files without copying its data
     Adopt {
@@ -138,6 +180,11 @@ pub enum VolumeArguments {
         /// The pool for its snapshots and later disks
         #[arg(long)]
         pool: Option<String>,
+        /// Succeed without a change if it exists already
+        #[arg(long)]
+        if_not_exists: bool,
+        #[command(flatten)]
+        flags: ChangeFlags,
     },
     /// Give a node a new disk for a volume, and fill it from another copy
     ReplaceDisk {
@@ -148,6 +195,8 @@ pub enum VolumeArguments {
         /// The pool for the new disk; by default that of the old one
         #[arg(long)]
         pool: Option<String>,
+        #[command(flatten)]
+        flags: VolumeFlags,
     },
     /// Add a copy or a diskless host to a volume that is in use
     AddCopy {
@@ -166,6 +215,11 @@ pub enum VolumeArguments {
         site_of: Option<String>,
         #[command(flatten)]
         new: NewCopyArguments,
+        /// Succeed without a change if it exists already
+        #[arg(long)]
+        if_not_exists: bool,
+        #[command(flatten)]
+        flags: VolumeFlags,
     },
     /// Remove a copy with its disk, or a diskless host
     RemoveCopy {
@@ -173,6 +227,11 @@ pub enum VolumeArguments {
         name: String,
         /// The host to remove
         node: String,
+        /// Succeed without a change if it does not exist
+        #[arg(long)]
+        if_exists: bool,
+        #[command(flatten)]
+        flags: VolumeFlags,
     },
     /// Move a copy to another node: fill a new copy, and only then remove the old one
     ReplaceCopy {
@@ -185,6 +244,11 @@ pub enum VolumeArguments {
         node: String,
         #[command(flatten)]
         new: NewCopyArguments,
+        /// Succeed without a change if it exists already
+        #[arg(long)]
+        if_not_exists: bool,
+        #[command(flatten)]
+        flags: VolumeFlags,
     },
     /// Serve a volume from the site of an asynchronous copy, without losing a write
     MoveSite {
@@ -192,14 +256,21 @@ pub enum VolumeArguments {
         name: String,
         /// A host of the site that is to serve
         node: String,
+        #[command(flatten)]
+        flags: VolumeFlags,
     },
-    /// Return a volume with two copies to DRBD's two-copy protocol; this restarts its services
+    /// Change the replication rules of a volume with two copies; this restarts its services
     Convert {
         /// Name of the volume
         name: String,
         /// Convert to the two-copy rules
-        #[arg(long, required = true)]
+        #[arg(long, required_unless_present = "multi_copy")]
         two_copy: bool,
+        /// Convert to the multi-copy rules
+        #[arg(long, conflicts_with = "two_copy")]
+        multi_copy: bool,
+        #[command(flatten)]
+        flags: VolumeFlags,
     },
     /// The resync handlers of a multi-copy volume
     #[command(hide = true)]
@@ -225,16 +296,38 @@ pub struct SnapshotName {
 #[derive(Clone, Debug, Subcommand)]
 pub enum SnapshotArguments {
     /// Take a snapshot on every copy at the same instant
-    Create(SnapshotName),
+    Create {
+        #[command(flatten)]
+        snapshot: SnapshotName,
+        /// Set a label; this option can be repeated
+        #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_label)]
+        labels: Vec<(String, String)>,
+        /// Succeed without a change if it exists already
+        #[arg(long)]
+        if_not_exists: bool,
+        #[command(flatten)]
+        flags: VolumeFlags,
+    },
     /// List the snapshots of one volume, or of all
     List {
         /// Name of the volume
         volume: Option<String>,
         #[command(flatten)]
         format: Format,
+        /// List only those with this label
+        #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_label)]
+        labels: Vec<(String, String)>,
     },
     /// Delete a snapshot
-    Delete(SnapshotName),
+    Delete {
+        #[command(flatten)]
+        snapshot: SnapshotName,
+        /// Succeed without a change if it does not exist
+        #[arg(long)]
+        if_exists: bool,
+        #[command(flatten)]
+        flags: SnapshotFlags,
+    },
     /// Return a volume to a snapshot, keeping its current data as a new snapshot
     #[command(arg = crate::cli::added_options::force_despite_users())]
     Rollback {
@@ -243,6 +336,8 @@ pub enum SnapshotArguments {
         /// Do not ask for confirmation
         #[arg(long, short = 'y')]
         yes: bool,
+        #[command(flatten)]
+        flags: SnapshotFlags,
     },
 }
 
@@ -266,6 +361,14 @@ pub enum PoolArguments {
         /// The nodes that have this storage; by default all
         #[arg(long, value_delimiter = ',', value_name = "A,B")]
         nodes: Vec<String>,
+        /// Use sparse files in --dir, which take space only when they are written
+        #[arg(long, conflicts_with_all = ["lvm", "lvm_thin"])]
+        thin: bool,
+        /// Succeed without a change if it exists already
+        #[arg(long)]
+        if_not_exists: bool,
+        #[command(flatten)]
+        flags: ChangeFlags,
     },
     /// List the pools with their free space on each node
     List(Format),
@@ -273,6 +376,11 @@ pub enum PoolArguments {
     Delete {
         /// Name of the pool
         name: String,
+        /// Succeed without a change if it does not exist
+        #[arg(long)]
+        if_exists: bool,
+        #[command(flatten)]
+        flags: ChangeFlags,
     },
 }
 
@@ -302,6 +410,11 @@ pub enum ScheduleArguments {
         /// The directory for backups
         #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
         to: Option<String>,
+        /// Succeed without a change if it exists already
+        #[arg(long)]
+        if_not_exists: bool,
+        #[command(flatten)]
+        flags: VolumeFlags,
     },
     /// List the schedules of one volume, or of all, with their last results
     List {
@@ -316,7 +429,43 @@ pub enum ScheduleArguments {
         volume: String,
         /// The job to stop running
         job: Job,
+        /// Succeed without a change if it does not exist
+        #[arg(long)]
+        if_exists: bool,
+        #[command(flatten)]
+        flags: VolumeFlags,
     },
+}
+
+/// The subcommands of `operation`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum OperationArguments {
+    /// List the running and the recent operations of one volume, or of all
+    List {
+        /// Name of the volume
+        volume: Option<String>,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Show one operation
+    Show(OperationId),
+    /// Wait until an operation has ended, and fail if it has failed
+    Wait(OperationId),
+    /// End an evacuation after its current volume
+    Cancel(OperationId),
+}
+
+/// The arguments of a command on one operation.
+#[derive(Clone, Debug, Args)]
+pub struct OperationId {
+    /// Id of the operation
+    pub(super) id: Id,
+    #[command(flatten)]
+    pub(super) format: Format,
+}
+
+fn parse_label(text: &str) -> Result<(String, String), &'static str> {
+    parse_option(text).map_err(|_| "expected NAME=VALUE")
 }
 
 fn parse_option(text: &str) -> Result<(String, String), &'static str> {

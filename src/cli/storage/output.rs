@@ -1,19 +1,92 @@
-//! Formats pools, volumes, snapshots and schedules as text.
+//! Prints the replies of the API, as text or as JSON.
 
+use serde::Serialize;
 use unicode_width::UnicodeWidthStr;
 
-use crate::cluster::catalog::{PoolKind, format_interval, format_size, job_name};
+use super::arguments::Format;
+use crate::api::view::{
+    CopyView, List, OperationView, PoolKind, PoolView, ScheduleView, SnapshotView, UserKind, UserView, VolumeView,
+};
+use crate::api::{ApiError, OperationQuery, Reply, Request};
+use crate::cli::language::translated;
+use crate::cluster::catalog::{format_interval, format_size};
 use crate::io::date::date;
 use crate::model::text::printable;
-use crate::watch::storage_view::{CopyView, PoolView, ScheduleView, SnapshotView, UserKind, UserView, VolumeView};
 
 /// The cell of a value that does not exist.
 const NONE: &str = "-";
 
-pub(super) fn pools(pools: &[PoolView]) -> String {
+/// Prints a reply, and returns the exit code.
+pub(super) fn print_reply(request: &Request, reply: &Reply, format: Format) -> u8 {
+    match (request, reply) {
+        (_, Reply::Change(change)) if format.json => print_json(change),
+        (_, Reply::Change(change)) => change.lines().for_each(|line| tell!("{line}")),
+        (Request::Volumes(selection), Reply::Volumes(list)) if selection.name.is_some() => {
+            items(list).iter().for_each(|it| print(it, volume, format))
+        }
+        (_, Reply::Volumes(list)) => print(items(list), volumes, format),
+        (_, Reply::Pools(list)) => print(items(list), pools, format),
+        (_, Reply::Snapshots(list)) => print(items(list), snapshots, format),
+        (_, Reply::Schedules(list)) => print(items(list), schedules, format),
+        (_, Reply::Operations(list)) => print(items(list), operations, format),
+        (_, Reply::Operation(operation)) => {
+            if let (Request::Operation(OperationQuery { wait: true, .. }), Some(error)) = (request, &operation.error) {
+                return print_error(error, format);
+            }
+            print(&**operation, |it| operations(std::slice::from_ref(it)), format);
+        }
+        _ => remark!("cannot decode shimaid's reply"),
+    }
+    0
+}
+
+/// Prints an error, and returns the exit code. Standard error has the message with `--json` too.
+pub(super) fn print_error(error: &ApiError, format: Format) -> u8 {
+    use std::io::Write as _;
+    if format.json {
+        print_json(&serde_json::json!({ "error": error }));
+    }
+    let _ = writeln!(std::io::stderr(), "shimai: {}", translated(&error.message));
+    error.next.iter().for_each(|next| remark!("next: shimai {next}"));
+    error.exit_code.max(1)
+}
+
+fn items<T>(list: &List<T>) -> &[T] {
+    if list.is_stale {
+        remark!("shimai: this node has no quorum, so its view of the volumes may be out of date");
+    }
+    &list.items
+}
+
+fn print<T: Serialize + ?Sized>(value: &T, as_text: fn(&T) -> String, format: Format) {
+    if format.json { print_json(value) } else { emit!("{}", as_text(value)) }
+}
+
+fn print_json<T: Serialize + ?Sized>(value: &T) {
+    emit!("{}", serde_json::to_string_pretty(value).expect("all keys are text"));
+}
+
+fn operations(operations: &[OperationView]) -> String {
+    let row = |it: &OperationView| {
+        let words: Vec<&str> =
+            [&it.command].into_iter().chain(&it.volume).chain(&it.object).map(String::as_str).collect();
+        [
+            it.id.to_string(),
+            date(it.started),
+            it.state.to_string(),
+            it.caller.clone(),
+            words.join(" "),
+            or_none(&it.error),
+        ]
+    };
+    table(["OPERATION", "STARTED", "STATE", "CALLER", "COMMAND", "ERROR"], operations.iter().map(row))
+}
+
+fn pools(pools: &[PoolView]) -> String {
     let row = |pool: &PoolView| {
         let storage = match &pool.kind {
             PoolKind::Directory { path } => format!("dir:{path}"),
+            PoolKind::ThinDirectory { path } => format!("thin-dir:{path}"),
             PoolKind::Lvm { group } => format!("lvm:{group}"),
             PoolKind::LvmThin { group, pool } => format!("lvm-thin:{group}/{pool}"),
             _ => "dir".to_owned(),
@@ -27,14 +100,14 @@ pub(super) fn pools(pools: &[PoolView]) -> String {
     table(["POOL", "NODE", "STORAGE", "SIZE", "FREE", "USED", "ERROR"], pools.iter().map(row))
 }
 
-pub(super) fn volumes(volumes: &[VolumeView]) -> String {
+fn volumes(volumes: &[VolumeView]) -> String {
     let row = |volume: &VolumeView| {
         let nodes: Vec<&str> = volume.copies.iter().map(|copy| copy.node.as_str()).collect();
         [
             volume.name.clone(),
             format_size(volume.size),
             volume.pool.clone(),
-            volume.state.clone(),
+            volume.state.to_string(),
             or_none(&volume.primary),
             nodes.join(","),
             or_none(&volume.mount),
@@ -43,7 +116,7 @@ pub(super) fn volumes(volumes: &[VolumeView]) -> String {
     table(["VOLUME", "SIZE", "POOL", "STATE", "PRIMARY", "NODES", "MOUNT"], volumes.iter().map(row))
 }
 
-pub(super) fn volume(volume: &VolumeView) -> String {
+fn volume(volume: &VolumeView) -> String {
     let optional = [
         ("primary", &volume.primary),
         ("uri", &volume.uri),
@@ -53,8 +126,10 @@ pub(super) fn volume(volume: &VolumeView) -> String {
         ("problem", &volume.problem),
     ];
     let mut rows =
-        vec![("size", format_size(volume.size)), ("pool", volume.pool.clone()), ("state", volume.state.clone())];
+        vec![("size", format_size(volume.size)), ("pool", volume.pool.clone()), ("state", volume.state.to_string())];
     rows.extend(optional.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))));
+    rows.extend(volume.id.map(|id| ("id", id.to_string())));
+    rows.extend(volume.labels.iter().map(|(name, value)| ("label", format!("{name}={value}"))));
     rows.extend(volume.minimum.map(|minimum| ("minimum", minimum.to_string())));
     rows.extend(volume.options.iter().map(|(name, value)| (name.as_str(), value.clone())));
     let mut sections = vec![
@@ -75,7 +150,7 @@ fn users(users: &[UserView]) -> String {
             UserKind::DisconnectedClient => "disconnected-client",
             UserKind::Device => "device",
             UserKind::Local => "local",
-            UserKind::Unknown => "unknown",
+            _ => "unknown",
         };
         [kind.to_owned(), or_none(&user.node), user.description.clone()]
     };
@@ -115,7 +190,7 @@ fn hosts(volume: &VolumeView) -> String {
     table(header, volume.copies.iter().chain(&volume.diskless_hosts).map(row))
 }
 
-pub(super) fn snapshots(snapshots: &[SnapshotView]) -> String {
+fn snapshots(snapshots: &[SnapshotView]) -> String {
     let row = |snapshot: &SnapshotView| {
         [
             snapshot.volume.clone(),
@@ -129,11 +204,11 @@ pub(super) fn snapshots(snapshots: &[SnapshotView]) -> String {
     table(["VOLUME", "SNAPSHOT", "TAKEN", "SIZE", "STATE", "NODES"], snapshots.iter().map(row))
 }
 
-pub(super) fn schedules(schedules: &[ScheduleView]) -> String {
+fn schedules(schedules: &[ScheduleView]) -> String {
     let row = |schedule: &ScheduleView| {
         [
             schedule.volume.clone(),
-            job_name(schedule.job).to_owned(),
+            schedule.job.to_string(),
             format_interval(schedule.every_seconds),
             or_none(&schedule.keep),
             or_none(&schedule.directory),

@@ -134,6 +134,17 @@ impl From<CatalogError> for RequestError {
     }
 }
 
+/// A storage command meets such an error only when this node has no cluster manager, or is shutting down.
+impl From<RequestError> for CatalogError {
+    fn from(error: RequestError) -> Self {
+        let converted = Self::of(crate::api::ErrorKind::Unavailable, error.to_string());
+        match error {
+            RequestError::Cluster { next: Some(next), .. } => converted.next(next),
+            _ => converted,
+        }
+    }
+}
+
 /// Whether the error means that the replication address is already in use.
 fn is_address_in_use(error: &EngineError) -> bool {
     matches!(error, EngineError::Listen(error) if error.is_in_use())

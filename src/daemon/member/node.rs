@@ -13,6 +13,8 @@ pub(in crate::daemon) struct Node {
     /// What restarts the manager after its store has failed.
     pub(in crate::daemon) recovery: StoreRecovery,
     pub(in crate::daemon) replacement: super::replacement::Replacement,
+    /// Each `node evacuate` that runs for a client holds a read lock, so that this daemon does not also resume it.
+    pub(in crate::daemon) evacuations: tokio::sync::RwLock<()>,
 }
 
 impl Deref for Node {
@@ -27,6 +29,7 @@ impl Node {
     pub(in crate::daemon) fn new(below: monitoring::node::Node) -> Self {
         Self {
             below: Arc::new(below),
+            evacuations: tokio::sync::RwLock::default(),
             recovery: StoreRecovery::default(),
             replacement: super::replacement::Replacement::new(),
         }

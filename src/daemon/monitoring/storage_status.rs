@@ -12,14 +12,14 @@ use tokio::time::timeout;
 
 use super::health;
 use super::node::Node;
+use crate::api::view::{PoolView, StorageView};
 use crate::cluster::catalog::{self, Catalog};
 use crate::cluster::report::health::HealthWarning;
 use crate::daemon::storage::pools;
 use crate::daemon::storage::probe::probe;
 use crate::manager::Manager;
 use crate::watch::metrics::Supplement;
-use crate::watch::storage_view::{PoolView, StorageView};
-use crate::watch::{Warning, storage_text};
+use crate::watch::{Warning, storage_text, storage_view};
 
 /// How long `status` and `why` wait for the usage of a pool. A node that has just failed still counts as online.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,8 +49,8 @@ pub(in crate::daemon) async fn pool_warnings(manager: &Arc<Manager>) -> Vec<Heal
 /// An offline node has its own warning.
 fn online_pool_warnings(manager: &Manager, view: &StorageView) -> Vec<HealthWarning> {
     let state = manager.consensus().latest();
-    let pools = view.pools.iter().filter(|pool| catalog::is_online(&state, &pool.node)).cloned().collect();
-    StorageView { pools, ..StorageView::default() }.pool_warnings()
+    let pools: Vec<_> = view.pools.iter().filter(|pool| catalog::is_online(&state, &pool.node)).cloned().collect();
+    storage_view::pool_warnings(&pools)
 }
 
 /// The volumes, and the pools with their current usage. It is empty while the catalog is.
@@ -99,7 +99,7 @@ pub(in crate::daemon) async fn explain(node: &Node, name: Option<&str>) -> Vec<W
     view.pools.retain(|pool| catalog::is_online(&state, &pool.node));
     view.pools = measure_pools(&manager, view.pools, STATUS_TIMEOUT).await;
     found.extend(problems.join_all().await.into_iter().flatten());
-    found.extend(view.pool_warnings().into_iter().map(Warning::of_finding));
+    found.extend(storage_view::pool_warnings(&view.pools).into_iter().map(Warning::of_finding));
     found.extend(view.pools.iter().filter(|pool| pool.disks == 0).filter_map(storage_text::unusable_pool));
     found
 }
@@ -112,7 +112,8 @@ pub(in crate::daemon) async fn local_view(node: &Node) -> StorageView {
     view.pools.retain(|pool| pool.node == node.name());
     if !view.pools.is_empty() {
         let mut usage = pools::local_usage(node).await;
-        view.pools.retain_mut(|pool| usage.remove(&pool.name).map(|usage| pool.set_usage(usage)).is_some());
+        view.pools
+            .retain_mut(|pool| usage.remove(&pool.name).map(|usage| storage_view::set_usage(pool, usage)).is_some());
     }
     view.volumes.iter_mut().for_each(|volume| volume.options.clear());
     view
@@ -126,7 +127,7 @@ pub(in crate::daemon) async fn supplement(node: &Node) -> Supplement {
 
 /// Returns the view without asking any node.
 pub(in crate::daemon) fn from_log(manager: &Manager) -> StorageView {
-    let mut view = StorageView::of(&manager.consensus().latest());
+    let mut view = storage_view::of(&manager.consensus().latest());
     if manager.current_state().is_none() {
         view.mark_stale();
     }
@@ -152,6 +153,6 @@ async fn with_usage(manager: Arc<Manager>, mut pool: PoolView, limit: Duration) 
     } else {
         Err("the node is offline".to_owned())
     };
-    pool.set_usage(usage);
+    storage_view::set_usage(&mut pool, usage);
     pool
 }

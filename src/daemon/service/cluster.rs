@@ -59,7 +59,7 @@ pub(in crate::daemon) async fn perform(
     if let [word, json] = arguments.as_slice()
         && word == crate::cluster::catalog::STORAGE_COMMAND
     {
-        return super::storage_commands::perform(node, json, out).await;
+        return super::released::perform(node, json, out).await;
     }
     if let [word, command @ ..] = arguments.as_slice()
         && word == crate::control::PREVIEW_COMMAND

@@ -1,8 +1,13 @@
 //! Handles management requests, whichever transport has delivered them.
 
+mod call;
 pub(super) mod cluster;
 mod cluster_json;
 pub(super) mod force;
 pub(super) mod query;
+mod released;
 pub(super) mod storage_commands;
+mod views;
 mod why_output;
+
+pub(super) use self::call::{Caller, call};

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::node::Node;
 use super::probe::CALL_TIMEOUT;
 use super::probe::node_list;
+use crate::api::ErrorKind;
 use crate::cluster::catalog::{
     self, CatalogError, DEFAULT_POOL, Edit, GrantChange, QUORUM_OPTIONS, Volume, VolumeCopy,
 };
@@ -48,17 +49,34 @@ pub(in crate::daemon) struct ExistingCopy {
     is_in_sync: bool,
 }
 
-pub(in crate::daemon) async fn adopt(
+/// A resource whose hosts agree, and that can be recorded as a volume.
+pub(in crate::daemon) struct Adoption {
+    volume: Volume,
+    hosts: BTreeMap<String, ExistingCopy>,
+}
+
+impl Adoption {
+    /// Adds the volume to the catalog, and returns its hosts.
+    pub(in crate::daemon) fn record(&self, edit: &mut Edit<'_>, name: &str) -> Result<Vec<String>, CatalogError> {
+        catalog::record_adoption(edit, name, self.volume.clone())?;
+        if !self.volume.is_multi_copy {
+            put_under_cluster_control(edit, name, &self.hosts)?;
+        }
+        Ok(self.hosts.keys().cloned().collect())
+    }
+}
+
+/// Asks the nodes for their definitions of a resource, and compares them.
+pub(in crate::daemon) async fn inspect(
     manager: &Manager,
     state: &ClusterState,
     name: &str,
     pool: Option<&str>,
-) -> Result<Vec<String>, CatalogError> {
+) -> Result<Adoption, CatalogError> {
     catalog::check_name("volume", name)?;
     if state.catalog().volumes.contains_key(name) {
-        return Err(
-            CatalogError::usage(format!("the volume {name} exists already")).next(format!("volume show {name}"))
-        );
+        return Err(CatalogError::of(ErrorKind::Exists, format!("the volume {name} exists already"))
+            .next(format!("volume show {name}")));
     }
     let (set, mut hosts) = (catalog::copy_set(state, name), BTreeMap::<String, ExistingCopy>::new());
     for (node, _) in
@@ -79,15 +97,7 @@ pub(in crate::daemon) async fn adopt(
     volume.options.retain(|key, _| is_multi_copy || !catalog::is_multi_copy_option(key));
     volume.pool = pool.unwrap_or(DEFAULT_POOL).into();
     definition::check(name, &volume)?;
-    let record = |edit: &mut Edit<'_>| {
-        catalog::record_adoption(edit, name, volume.clone())?;
-        if is_multi_copy { Ok(()) } else { put_under_cluster_control(edit, name, &hosts) }
-    };
-    manager.update_catalog(record).await?;
-    Ok(vec![
-        format!("adopted {name} on {}", node_list(hosts.keys())),
-        format!("the definition of {name} in the .res files no longer has any effect, and you can remove it"),
-    ])
+    Ok(Adoption { volume, hosts })
 }
 
 /// The record of the volume, if the hosts describe the same resource.
@@ -95,7 +105,7 @@ fn merged(name: &str, hosts: &BTreeMap<String, ExistingCopy>) -> Result<Volume, 
     let nodes = node_list(hosts.keys());
     let [one, other] = hosts.values().collect::<Vec<_>>()[..] else {
         return Err(match hosts.is_empty() {
-            true => CatalogError::usage(format!("no online node defines {name} in its .res files")),
+            true => CatalogError::of(ErrorKind::NotFound, format!("no online node defines {name} in its .res files")),
             false => CatalogError::new(format!(
                 "cannot adopt {name}: it must be on two online nodes of this cluster, but is on {nodes}"
             )),

@@ -217,15 +217,20 @@ async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option
                 (offer.objection, offer.is_in_files, offer.minors, offer.ports) =
                     (host.objection, host.is_in_files, host.minors, host.ports)
             }
-            Err(why) => offer.objection = Some(CatalogError::new(why.to_string()).next("node list")),
+            Err(why) => {
+                offer.objection = Some(CatalogError::new(why.to_string()).with_kind(why.kind()).next("node list"))
+            }
         }
     }
     if let Some(pool) = pool.filter(|_| offer.objection.is_none()) {
         match pools::usage_on(manager, node, &pool).await {
             Ok(usage) => offer.usage = usage,
             Err(why) => {
-                offer.objection =
-                    Some(CatalogError::new(format!("cannot use the pool {pool} on {node}: {why}")).next("pool list"))
+                offer.objection = Some(
+                    CatalogError::new(format!("cannot use the pool {pool} on {node}: {why}"))
+                        .with_kind(why.kind())
+                        .next("pool list"),
+                )
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Runs the scheduled snapshots, backups and verify runs of catalog volumes, and the `schedule` commands.
+//! Runs the scheduled snapshots, backups and verify runs of catalog volumes.
 //!
 //! A node first claims a run in the cluster log, and starts it when it sees its own claim there. So a claim whose
 //! outcome was unknown is still either run or void. `cluster::catalog` decides what is due, and where.
@@ -15,16 +15,16 @@ use tokio::task::JoinSet;
 pub(in crate::daemon) use self::snapshot_job::yield_to_rollback;
 use super::node::Node;
 use crate::backup::Job;
-use crate::cluster::catalog::{self, CatalogError, JobKind, Schedule, ScheduleCommand, job_name};
+use crate::cluster::catalog::{self, CatalogError, JobKind, Schedule, job_name};
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
-use crate::control::{Request, Response, Verb};
+use crate::control::{Request, Verb};
 use crate::daemon::host::error::RequestError;
+use crate::daemon::host::member_calls;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::host::{member_calls, membership};
 use crate::daemon::resources::differences::{self, Subcommand};
+use crate::io::clock;
 use crate::io::task::boxed;
-use crate::io::{clock, date};
 use crate::manager::Manager;
 
 /// The topic of the member call that checks a backup directory.
@@ -35,59 +35,12 @@ const SLEEP_MAX: Duration = Duration::from_secs(60);
 /// The delay before a failed transaction is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Runs a `schedule` command.
-pub(in crate::daemon) async fn perform(
-    node: &Arc<Node>,
-    command: ScheduleCommand,
-    out: &ReplySink,
-) -> Result<(), RequestError> {
-    let manager = membership::manager(node).await?;
-    let text = match command {
-        ScheduleCommand::Create { volume, job, every_seconds, keep, directory } => {
-            save(&manager, &volume, job, Some(every_seconds), keep, directory).await?
-        }
-        ScheduleCommand::Change { volume, job, keep, directory } => {
-            save(&manager, &volume, job, None, keep, directory).await?
-        }
-        ScheduleCommand::Delete { volume, job } => {
-            manager.update_catalog(|edit| catalog::delete_schedule(edit, &volume, job)).await?;
-            format!("deleted the {} schedule of {volume}", job_name(job))
-        }
-        _ => return Err(CatalogError::new("this daemon does not know that schedule command; upgrade it").into()),
-    };
-    out.send(Response::Text(text)).await;
-    Ok(())
-}
-
-/// Creates a schedule or changes the given settings, and returns the line to print.
-async fn save(
+/// Checks a backup directory on each online node with a copy, because any of them may run the backup.
+pub(in crate::daemon) async fn check_directory_on_copies(
     manager: &Manager,
     volume: &str,
-    job: JobKind,
-    every_seconds: Option<u64>,
-    keep: Option<u32>,
-    directory: Option<String>,
-) -> Result<String, CatalogError> {
-    let changed = |state: &ClusterState| {
-        catalog::changed_schedule(state.catalog().volume(volume)?, job, every_seconds, keep, directory.clone())
-    };
-    let interval = changed(&manager.consensus().latest())?.every_seconds;
-    if let Some(directory) = &directory {
-        check_directory_on_copies(manager, volume, directory).await?;
-    }
-    let existed = manager.update_catalog(|edit| {
-        let schedule = changed(edit.state)?;
-        catalog::set_schedule(edit, volume, job, &schedule)
-    });
-    if existed.await? {
-        return Ok(format!("changed the {} schedule of {volume}", job_name(job)));
-    }
-    let first = date::date(clock::time_of_day().as_secs() + interval);
-    Ok(format!("created the {} schedule of {volume}; its first run is at {first}", job_name(job)))
-}
-
-/// Checks a backup directory on each online node with a copy, because any of them may run the backup.
-async fn check_directory_on_copies(manager: &Manager, volume: &str, directory: &str) -> Result<(), CatalogError> {
+    directory: &str,
+) -> Result<(), CatalogError> {
     let state = manager.writable_state().await?;
     let record = state.catalog().volume(volume)?;
     if record.mount.as_ref().is_some_and(|mount| Path::new(directory).starts_with(&mount.directory)) {
@@ -97,7 +50,9 @@ async fn check_directory_on_copies(manager: &Manager, volume: &str, directory: &
     }
     for node in record.copies.keys().filter(|node| catalog::is_online(&state, node)) {
         let checked: Result<(), _> = member_calls::ask(manager, node, TOPIC, &directory, CALL_TIMEOUT).await;
-        checked.map_err(|why| CatalogError::new(format!("cannot schedule backups of {volume} on {node}: {why}")))?;
+        checked.map_err(|why| {
+            CatalogError::new(format!("cannot schedule backups of {volume} on {node}: {why}")).with_kind(why.kind())
+        })?;
     }
     Ok(())
 }

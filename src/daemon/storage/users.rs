@@ -12,6 +12,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::node::Node;
 use super::probe::CALL_TIMEOUT;
+use crate::api::view::{UserKind, UserView};
+use crate::api::{ErrorKind, Warning, build};
 use crate::cluster::catalog::{self, CatalogError, Edit, MountState, VolumeClient};
 use crate::daemon::host::member_calls;
 use crate::daemon::resources::clients;
@@ -19,7 +21,6 @@ use crate::engine::ClientIdentity;
 use crate::io::task::{boxed, spawn};
 use crate::manager::agents::volume_users;
 use crate::manager::{Device, Manager};
-use crate::watch::storage_view::{UserKind, UserView};
 
 pub(in crate::daemon) const TOPIC: &str = "volume-users";
 
@@ -108,7 +109,7 @@ pub(in crate::daemon) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserVie
     };
     let (mut users, mut connected) = (Vec::new(), Vec::new());
     for (host, reply) in replies {
-        let user = |kind, description| UserView { kind, node: Some(host.clone()), description };
+        let user = |kind, description| build!(UserView { kind, node: Some(host.clone()), description });
         let Ok(local) = reply.map_err(|error| users.push(user(UserKind::Unknown, error.message))) else { continue };
         users.extend(local.processes.into_iter().map(|process| user(UserKind::Local, process)));
         users.extend(local.has_device.then(|| user(UserKind::Device, "attach-device".into())));
@@ -121,11 +122,15 @@ pub(in crate::daemon) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserVie
     let Some(state) = manager.map(|manager| manager.consensus().latest()) else { return users };
     for client in state.catalog().volumes.get(name).into_iter().flat_map(|volume| &volume.clients) {
         if !connected.iter().any(|it| it.is_same(client)) {
-            users.push(UserView { kind: UserKind::DisconnectedClient, node: None, description: client.to_string() });
+            users.push(build!(UserView {
+                kind: UserKind::DisconnectedClient,
+                node: None,
+                description: client.to_string()
+            }));
         }
     }
     for (host, service) in catalog::active_services(&state, name) {
-        users.push(UserView { kind: UserKind::Resource, node: Some(host), description: service });
+        users.push(build!(UserView { kind: UserKind::Resource, node: Some(host), description: service }));
     }
     users.sort();
     users
@@ -155,7 +160,7 @@ pub(in crate::daemon) async fn check(
     name: &str,
     action: Action,
     is_forced: bool,
-) -> Result<Vec<String>, CatalogError> {
+) -> Result<Vec<Warning>, CatalogError> {
     let deadline = Instant::now() + DISCONNECT_TIMEOUT;
     loop {
         let is_last = Instant::now() >= deadline;
@@ -171,7 +176,7 @@ pub(in crate::daemon) async fn check(
     }
 }
 
-fn judge(name: &str, mut users: Vec<UserView>, action: Action, is_forced: bool) -> Result<Vec<String>, CatalogError> {
+fn judge(name: &str, mut users: Vec<UserView>, action: Action, is_forced: bool) -> Result<Vec<Warning>, CatalogError> {
     // A rollback restarts the services that need the volume, whose processes cannot be distinguished from others on their node.
     let is_service = |it: &&UserView| it.kind == UserKind::Resource && it.description != catalog::mount_service(name);
     let restarted: Vec<_> = users.iter().filter(is_service).map(|user| user.node.clone()).collect();
@@ -182,10 +187,10 @@ fn judge(name: &str, mut users: Vec<UserView>, action: Action, is_forced: bool) 
     });
     let clauses = clauses(name, &users);
     if is_forced || clauses.is_empty() {
-        return Ok(clauses.iter().map(|clause| format!("WARNING: --force overrides this: {clause}")).collect());
+        return Ok(clauses.into_iter().map(|user| Warning::UserOverridden { user }).collect());
     }
     let message = [clauses.join("; ").as_str(), "stop these users first, or add --force"].join("; ");
-    Err(CatalogError::new(message))
+    Err(CatalogError::of(ErrorKind::InUse, message))
 }
 
 fn device_refusal(name: &str, users: &[UserView]) -> CatalogError {
@@ -198,12 +203,12 @@ fn device_refusal(name: &str, users: &[UserView]) -> CatalogError {
         false => format!("resource disable {} --wait", services.join(" ")),
     };
     clauses.push(format!("run `shimai {command}` first"));
-    CatalogError::new(clauses.join("; "))
+    CatalogError::of(ErrorKind::InUse, clauses.join("; "))
 }
 
 /// One clause of a message for each user.
 fn clauses(name: &str, users: &[UserView]) -> Vec<String> {
-    let clause = |UserView { kind, node, description: user }: &UserView| {
+    let clause = |UserView { kind, node, description: user, .. }: &UserView| {
         let node = node.as_deref().unwrap_or_default();
         match kind {
             UserKind::Resource => format!("{name} is in use on {node} by the cluster resource {user}"),
@@ -215,7 +220,7 @@ fn clauses(name: &str, users: &[UserView]) -> Vec<String> {
             UserKind::DisconnectedClient => {
                 format!("{name} is in use by an NBD client ({user}) that has lost its connection and may reconnect")
             }
-            UserKind::Unknown => format!("cannot ask {node} whether {name} is in use: {user}"),
+            _ => format!("cannot ask {node} whether {name} is in use: {user}"),
         }
     };
     let count = users.len();
@@ -229,7 +234,7 @@ pub(in crate::daemon) async fn prepare_restore(
     name: &str,
     is_forced: bool,
     begins: bool,
-) -> Result<Vec<String>, CatalogError> {
+) -> Result<Vec<Warning>, CatalogError> {
     let warnings = check(node, name, Action::Restore, is_forced).await?;
     let Some(manager) = node.try_manager() else { return Ok(warnings) };
     let state = manager.consensus().latest();
@@ -247,7 +252,7 @@ mod tests {
     use super::*;
 
     fn user(kind: UserKind, node: &str, description: &str) -> UserView {
-        UserView { kind, node: Some(node.into()), description: description.into() }
+        build!(UserView { kind, node: Some(node.into()), description: description.into() })
     }
 
     #[test]

@@ -11,10 +11,12 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 
-use super::verbs;
-use crate::control::{LINE_BYTES_MAX, Request, Response, decode_request, encode};
+use super::{api_calls, verbs};
+use crate::api::socket::Call;
+use crate::control::{LINE_BYTES_MAX, Response, decode_request, encode};
 use crate::daemon::host::reply_sink::{LINES_MAX, ReplySink};
 use crate::daemon::node::Node;
+use crate::daemon::service::Caller;
 use crate::io::task::spawn;
 
 /// How long to wait before accepting again when there are no descriptors left.
@@ -42,15 +44,24 @@ pub(in crate::daemon) async fn serve(node: Arc<Node>, listener: OwnedFd) -> std:
 
 /// Serves the requests of one admin connection in sequence.
 pub(in crate::daemon) async fn serve_connection(node: Arc<Node>, stream: UnixStream) {
+    let caller = Caller::local(&node, stream.peer_cred().map_or(u32::MAX, |peer| peer.uid()));
     let (read, mut write) = stream.into_split();
     let mut reader = BufReader::new(read);
     while let Ok(Some(line)) = next_line(&mut reader).await {
-        let is_open = match decode_request(&line) {
-            Ok(request) => handle_request(&node, &request, &mut reader, &mut write).await,
-            Err(error) => {
-                let message = format!("cannot decode the request: {error}");
-                send(&mut write, &Response::Failed { code: None, exit: 1, sentence: message, next: None }).await
+        let (sender, lines) = mpsc::channel(LINES_MAX);
+        let out = Arc::new(ReplySink::new(sender, ""));
+        let is_open = match Call::decode(&line) {
+            Some(call) => {
+                respond(
+                    api_calls::answer(&node, &caller, call, &out),
+                    lines,
+                    api_calls::encode_progress,
+                    &mut reader,
+                    &mut write,
+                )
+                .await
             }
+            None => respond(answer_verb(&node, &line, &out), lines, |it| encode(&it), &mut reader, &mut write).await,
         };
         if !is_open {
             return;
@@ -80,29 +91,40 @@ async fn next_line(reader: &mut BufReader<OwnedReadHalf>) -> std::io::Result<Opt
     }
 }
 
-/// Runs one request and sends its responses. Returns false if the client has disconnected.
-async fn handle_request(
-    node: &Arc<Node>,
-    request: &Request,
+/// Runs a request with one of DRBD's verbs, and returns its last line.
+async fn answer_verb(node: &Arc<Node>, line: &[u8], out: &Arc<ReplySink>) -> Vec<u8> {
+    encode(&match decode_request(line) {
+        Ok(request) => verbs::handle_request(node, &request, out).await,
+        Err(error) => Response::Failed {
+            code: None,
+            exit: 1,
+            sentence: format!("cannot decode the request: {error}"),
+            next: None,
+        },
+    })
+}
+
+/// Sends the lines that `work` produces, and then its result. Returns false if the client has disconnected.
+async fn respond(
+    work: impl Future<Output = Vec<u8>>,
+    mut lines: mpsc::Receiver<Response>,
+    encode: fn(Response) -> Vec<u8>,
     reader: &mut BufReader<OwnedReadHalf>,
     write: &mut OwnedWriteHalf,
 ) -> bool {
-    let (sender, mut lines) = mpsc::channel(LINES_MAX);
-    let out = Arc::new(ReplySink::new(sender, request.verb.name()));
-    let work = verbs::handle_request(node, request, &out);
     let hangup = wait_for_hangup(reader);
     tokio::pin!(work, hangup);
     let last = loop {
         tokio::select! {
             biased;
-            Some(line) = lines.recv() => if !send(write, &line).await { return false },
+            Some(line) = lines.recv() => if !send(write, &encode(line)).await { return false },
             last = &mut work => break last,
             // Work that has started continues; only the wait for it is cancelled.
             () = &mut hangup => return false,
         }
     };
     while let Ok(line) = lines.try_recv() {
-        if !send(write, &line).await {
+        if !send(write, &encode(line)).await {
             return false;
         }
     }
@@ -125,6 +147,6 @@ fn is_closed(stream: &UnixStream) -> bool {
     poll(&mut watched, PollTimeout::ZERO).is_ok_and(|count| count > 0)
 }
 
-async fn send(write: &mut OwnedWriteHalf, response: &Response) -> bool {
-    write.write_all(&encode(response)).await.is_ok()
+async fn send(write: &mut OwnedWriteHalf, line: &[u8]) -> bool {
+    write.write_all(line).await.is_ok()
 }

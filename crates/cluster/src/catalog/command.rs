@@ -1,4 +1,6 @@
-//! The commands on pools, volumes, snapshots and schedules, as the CLI sends them to the daemon.
+//! The commands on pools, volumes, snapshots and schedules, as release 0.2.0 sends them to the daemon.
+//!
+//! The enums only serve that release, and get no new variants. Today's requests are in the crate `shimai-api`.
 
 use core::net::SocketAddr;
 
@@ -33,22 +35,6 @@ pub enum StorageCommand {
     Show {
         /// Whether to ask the nodes for the free space of their pools.
         with_usage: bool,
-    },
-    /// A delete or a rollback with `--force`, which continues although the volume has users.
-    Forced(VolumeCommand),
-    /// Asks for the users of a volume in JSON.
-    Users {
-        /// The volume's name.
-        volume: String,
-    },
-    /// Checks that `restore` may overwrite a resource.
-    PrepareRestore {
-        /// The name of the volume, or of a resource in the `.res` files.
-        resource: String,
-        /// Whether to continue although it has NBD clients.
-        is_forced: bool,
-        /// Whether the writes begin now, so that the contents get a new id.
-        begins: bool,
     },
 }
 
@@ -272,16 +258,5 @@ pub enum ScheduleCommand {
         volume: String,
         /// The job to stop running.
         job: JobKind,
-    },
-    /// `schedule create` without an interval, which changes other settings of an existing schedule.
-    Change {
-        /// The volume's name.
-        volume: String,
-        /// The job whose schedule changes.
-        job: JobKind,
-        /// How many snapshots or backups to keep.
-        keep: Option<u32>,
-        /// The directory for backups.
-        directory: Option<String>,
     },
 }

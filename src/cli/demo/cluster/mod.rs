@@ -18,10 +18,10 @@ use clap::ValueEnum;
 use super::log::DemoLog;
 use super::node::RESOURCE;
 use super::pause;
-use crate::cli::client::collect_responses;
+use crate::api::action::{CreateSnapshot, CreateVolume};
+use crate::api::{Action, ChangeOptions, Request, build};
 use crate::cli::drill::{self, AdminClient, DrillContext, SharedOptions, run_on_member};
 use crate::cli::storage;
-use crate::cluster::catalog::{NewVolume, SnapshotCommand, StorageCommand, VolumeCommand};
 use nodes::{DemoCluster, NODES};
 
 /// How long the cluster may take to come up.
@@ -132,16 +132,23 @@ fn create_cluster(cluster: &mut DemoCluster, timeline: &mut DemoLog) -> anyhow::
 fn create_volume(cluster: &DemoCluster, timeline: &mut DemoLog) -> anyhow::Result<()> {
     let members = cluster.members();
     let Some(first) = members.first() else { bail!("no daemon is running") };
-    let run = |command| collect_responses(&first.socket, storage::request(&command), STARTUP_TIMEOUT).map(drop);
+    let run = |action| {
+        storage::call(
+            &first.socket,
+            &Request::change(action, ChangeOptions::default()),
+            Some(STARTUP_TIMEOUT),
+            &mut drop,
+        )
+    };
     let ([alice, ..], nodes) = (NODES, cluster.data_nodes.join(" "));
     retry_until_ok("all nodes are online", || {
         let status = run_on_member(first, &["cluster", "status"], COMMAND_TIMEOUT)?;
         if status.contains(&["Online: [", &nodes, "]"].join(" ")) { Ok(()) } else { bail!(status) }
     })?;
-    let mut volume = NewVolume::default();
+    let mut volume = build!(CreateVolume { size: Some(VOLUME_BYTES) });
     (volume.name, volume.copies) = (RESOURCE.into(), Some(cluster.data_nodes.len()));
     volume.options = VOLUME_OPTIONS.map(|(name, value)| (name.into(), value.into())).into();
-    run(StorageCommand::Volume(VolumeCommand::Create { volume, size: VOLUME_BYTES }))?;
+    run(Action::CreateVolume(volume))?;
     let (hosts, peers) = (cluster.data_nodes.join(", "), cluster.data_nodes[1..].join(", "));
     timeline.success("volume", &format!("`shimai volume create` has made {RESOURCE}, with copies on {hosts}"));
     if !cluster.is_primary(0)? {
@@ -154,7 +161,7 @@ fn create_volume(cluster: &DemoCluster, timeline: &mut DemoLog) -> anyhow::Resul
         let status = run_on_member(first, &["cluster", "status"], COMMAND_TIMEOUT)?;
         if status.contains(&["up to date on [", &nodes, "]"].join(" ")) { Ok(()) } else { bail!(status) }
     })?;
-    run(StorageCommand::Snapshot(SnapshotCommand::Create { volume: RESOURCE.into(), name: SNAPSHOT.into() }))?;
+    run(Action::CreateSnapshot(build!(CreateSnapshot { volume: RESOURCE.into(), snapshot: SNAPSHOT.into() })))?;
     timeline.success("volume", &format!("`shimai snapshot create` has saved it as {RESOURCE}@{SNAPSHOT}"));
     Ok(())
 }

@@ -121,6 +121,14 @@ async fn cluster_warnings(node: &Arc<Node>, age_max: Duration) -> Option<Vec<Hea
     Some(task.await.unwrap_or_else(|error| vec![unknown(node.name(), &error)]))
 }
 
+/// The warnings about the cluster, or about this node if no manager runs.
+pub(in crate::daemon) async fn warnings(node: &Arc<Node>) -> Vec<HealthWarning> {
+    match cluster_warnings(node, CACHE_TIME).await {
+        Some(warnings) => warnings,
+        None => local_warnings(node, false).await,
+    }
+}
+
 /// The report with all warnings, for network clients.
 pub(in crate::daemon) async fn report(node: &Arc<Node>) -> FullReport {
     let of_cluster = cluster_warnings(node, CACHE_TIME).await;

@@ -9,55 +9,80 @@
 //!
 //! Not here: the decisions (`cluster::catalog`), and the work on the nodes (`volumes`, `pools`, `snapshots`).
 
+mod context;
 mod copies;
-pub(in crate::daemon) mod show;
+mod evacuation;
+mod pool;
+mod repetition;
+mod schedule;
+mod snapshot;
 mod volume;
 mod wait;
 mod warnings;
 
 use std::sync::Arc;
 
-use crate::cluster::catalog::{self, CatalogError, StorageCommand};
+use self::context::Context;
+pub(in crate::daemon) use self::evacuation::continue_evacuations;
+pub(super) use self::wait::wait_for_request;
+use super::Caller;
+use crate::api::{Action, ApiError, Change, ChangeOptions, Id, Note, PrepareRestore, build};
+use crate::cluster::catalog::{self, CatalogError};
 use crate::cluster::state::ClusterState;
-use crate::control::Response;
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::host::{membership, reply_sink};
 use crate::daemon::node::Node;
-use crate::daemon::storage::{pools, schedules, snapshots, users};
+use crate::daemon::storage::users;
+use crate::io::task::spawn;
+use crate::watch::storage_view::api_error;
 
-/// Runs a [`StorageCommand`] that is given in JSON.
-pub(in crate::daemon) async fn perform(node: &Arc<Node>, json: &str, out: &Arc<ReplySink>) -> Result<(), RequestError> {
-    let command = serde_json::from_str(json)
-        .map_err(|error| CatalogError::usage(format!("cannot decode the request: {error}")))?;
-    if let StorageCommand::Snapshot(_) | StorageCommand::Schedule(_) = command {
-        membership::manager(node).await?.writable_state().await?;
+/// Performs a change, and returns the objects as they are afterwards.
+pub(super) async fn perform(
+    node: &Arc<Node>,
+    caller: &Caller,
+    action: &Action,
+    options: ChangeOptions,
+    out: &Arc<ReplySink>,
+) -> Result<Change, ApiError> {
+    let submission = repetition::submission(node, caller, action, &options).map_err(api_error)?;
+    let context = Context::new(node, out, submission, options);
+    let result = tokio::select! {
+        biased;
+        id = context.until_detached() => {
+            context.note(Note::Started { id: Id(id) });
+            Ok(())
+        }
+        result = repetition::run_once(&context, action) => result,
+    };
+    context.reply(action, result)
+}
+
+/// Runs the handler of an action. `state` is the state before the change.
+async fn dispatch(context: &Arc<Context>, state: Arc<ClusterState>, action: &Action) -> Result<(), CatalogError> {
+    match action {
+        Action::CreatePool(request) => to_the_end(pool::create(Arc::clone(context), request.clone())).await,
+        Action::DeletePool(request) => to_the_end(pool::delete(Arc::clone(context), request.name.clone())).await,
+        Action::CreateSnapshot(request) => snapshot::create(context, request).await,
+        Action::DeleteSnapshot(request) => snapshot::delete(context, request).await,
+        Action::SetSchedule(request) => schedule::set(context, &state, request).await,
+        Action::DeleteSchedule(request) => schedule::delete(context, request).await,
+        Action::EvacuateNode(request) => to_the_end(evacuation::start(Arc::clone(context), request.node.clone())).await,
+        Action::CancelOperation(request) => evacuation::cancel(context, request.id).await,
+        _ => volume::perform(context, state, action).await,
     }
-    match command {
-        StorageCommand::Pool(command) => pools::perform(node, command, out).await,
-        StorageCommand::Volume(command) => volume::perform(node, command, false, out).await,
-        StorageCommand::Forced(command) => volume::perform(node, command, true, out).await,
-        StorageCommand::Users { volume } => {
-            reply_sink::send_json(&users::find(node, &volume).await, out).await;
-            Ok(())
-        }
-        StorageCommand::PrepareRestore { resource, is_forced, begins } => {
-            for warning in users::prepare_restore(node, &resource, is_forced, begins).await? {
-                out.send(Response::Text(warning)).await;
-            }
-            Ok(())
-        }
-        StorageCommand::Snapshot(command) => snapshots::perform(node, command, out).await,
-        StorageCommand::Schedule(command) => schedules::perform(node, command, out).await,
-        StorageCommand::ResyncSnapshot { volume, has_finished } => {
-            snapshots::perform_resync_handler(node, volume, has_finished).await
-        }
-        StorageCommand::Show { with_usage } => {
-            show::send(&membership::manager(node).await?, with_usage, out).await;
-            Ok(())
-        }
-        _ => Err(unsupported()),
-    }
+}
+
+/// Runs a handler in a task that continues if the client disconnects.
+async fn to_the_end(
+    handler: impl Future<Output = Result<(), CatalogError>> + Send + 'static,
+) -> Result<(), CatalogError> {
+    spawn(handler).await.map_err(|_| RequestError::Interrupted)?
+}
+
+/// Runs the check of `restore`.
+pub(super) async fn prepare_restore(node: &Arc<Node>, check: &PrepareRestore) -> Result<Change, ApiError> {
+    let warnings = users::prepare_restore(node, &check.resource, check.force, check.begins).await.map_err(api_error)?;
+    Ok(build!(Change { changed: check.begins, warnings: warnings.into_iter().map(Into::into).collect() }))
 }
 
 /// Refuses an unforced `cluster leave` of a node that has the only in-sync copy of a volume, or the only part of a snapshot.
@@ -94,8 +119,4 @@ pub(in crate::daemon) fn check_departure(
             .push(format!("{name} has lost a diskless host; remove it with `shimai volume remove-copy {name} {node}`"));
     }
     Ok(notes)
-}
-
-fn unsupported() -> RequestError {
-    CatalogError::usage("this version does not support the request").into()
 }

@@ -4,119 +4,100 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::wait::Waiter;
+use super::context::Context;
+use super::wait::{Waiter, pending_removal};
 use super::warnings::PlacementCheck;
-use super::{copies, unsupported};
+use crate::api::action::{CreateVolume, SetVolume};
+use crate::api::{Action, ErrorKind, Note, Warning};
 use crate::cluster::catalog::{
-    self, CatalogError, Edit, MountState, NewVolume, NodeOffers, OperationKind, Origin, Source, Volume, VolumeCommand,
-    format_size,
+    self, CatalogError, Edit, Goal, MountState, NewVolume, NodeOffers, OperationKind, Origin, Source, Volume,
 };
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
-use crate::control::Response;
 use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::membership;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::node::Node;
-use crate::daemon::storage::adopt;
-use crate::daemon::storage::probe::{self, Needs, node_list};
-use crate::daemon::storage::users::{self, Action};
+use crate::daemon::storage::probe::{self, Needs};
 use crate::daemon::storage::volumes::definition;
+use crate::daemon::storage::{adopt, users};
 use crate::manager::Manager;
+use crate::released;
 
-/// The lines that a command prints.
-pub(super) type Outcome = Result<Vec<String>, RequestError>;
+/// The result of a handler. What it has done is in its context.
+pub(super) type Outcome = Result<(), CatalogError>;
 
-pub(super) async fn perform(
-    node: &Arc<Node>,
-    command: VolumeCommand,
-    is_forced: bool,
-    out: &ReplySink,
-) -> Result<(), RequestError> {
-    let manager = membership::manager(node).await?;
-    let state = match command {
-        VolumeCommand::Dump { .. } => manager.consensus().latest(),
-        _ => manager.writable_state().await?,
-    };
-    check_is_not_in_files(&manager, &state, &command)?;
-    let run =
-        |name| Run { manager: Arc::clone(&manager), waiter: Waiter { node, out, name, before: Arc::clone(&state) } };
-    let placement = PlacementCheck::begin(&manager, &state, &command).await;
-    let mut lines = match &command {
-        VolumeCommand::Create { volume, size } => {
-            run(&volume.name).create(volume, Origin::Blank { size: *size }).await?
-        }
-        VolumeCommand::Clone { source, snapshot, volume } => {
-            run(&volume.name).create(volume, Origin::Snapshot { volume: source, snapshot }).await?
-        }
-        VolumeCommand::Set { name, options } => run(name).set(options).await?,
-        VolumeCommand::Grow { name, size } => run(name).grow(*size).await?,
-        VolumeCommand::Delete { name, keeps_disks } => run(name).delete(*keeps_disks, is_forced).await?,
-        VolumeCommand::ReplaceDisk { name, node, pool } => run(name).replace_disk(node, pool.as_deref()).await?,
-        VolumeCommand::Rollback { name, snapshot } => run(name).roll_back(snapshot, is_forced).await?,
-        VolumeCommand::AddCopy { name, copy } => run(name).add_copy(copy).await?,
-        VolumeCommand::RemoveCopy { name, node } => run(name).remove_copy(node).await?,
-        VolumeCommand::MoveSite { name, node } => run(name).move_site(node).await?,
-        VolumeCommand::Convert { name } => run(name).convert().await?,
-        VolumeCommand::Evacuate { node: old } => copies::evacuate(node, &manager, old, out).await?,
-        VolumeCommand::Adopt { name, pool } => adopt::adopt(&manager, &state, name, pool.as_deref()).await?,
-        VolumeCommand::Dump { name } => vec![dump(&state, name)?],
-        _ => return Err(unsupported()),
-    };
-    if let Some(placement) = placement {
-        lines.extend(placement.warnings(&manager).await);
+pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action: &Action) -> Outcome {
+    let name = action.volume().unwrap_or_default();
+    let run = Run::new(context, name, Arc::clone(&state)).await?;
+    let manager = &run.manager;
+    check_is_not_in_files(manager, &state, name, action)?;
+    let placement = PlacementCheck::begin(manager, &state, action).await;
+    match action {
+        Action::CreateVolume(request) => run.create(request).await?,
+        Action::SetVolume(request) => run.set(request).await?,
+        Action::GrowVolume(request) => run.grow(request.size).await?,
+        Action::DeleteVolume(request) => run.delete(request.keep_disks, request.force).await?,
+        Action::ReplaceDisk(request) => run.replace_disk(&request.node, request.pool.as_deref()).await?,
+        Action::Rollback(request) => run.roll_back(&request.snapshot, request.force).await?,
+        Action::AddCopy(request) => run.add_copy(&released::new_copy(request)).await?,
+        Action::RemoveCopy(request) => run.remove_copy(&request.node).await?,
+        Action::MoveSite(request) => run.move_site(&request.node).await?,
+        Action::ConvertVolume(request) => run.convert(request.multi_copy).await?,
+        Action::AdoptVolume(request) => run.adopt(request.pool.as_deref()).await?,
+        _ => return Err(CatalogError::of(ErrorKind::Unsupported, "this version does not support the request")),
     }
-    if let VolumeCommand::AddCopy { name, .. } | VolumeCommand::MoveSite { name, .. } = &command {
+    if let Some(placement) = placement {
+        placement.warn(context, manager).await;
+    }
+    if let Action::AddCopy(_) | Action::MoveSite(_) = action {
         // The sites decide which members vote. `quorum status` shows a change that is still pending after the timeout.
         manager.wait_for_votes().await;
-        let warnings = manager.member_warnings().into_iter().filter(|warning| warning.subject == *name);
-        lines.extend(warnings.map(|it| format!("WARNING: {}: {}; {}", it.subject, it.fact, it.rule)));
-    }
-    for line in lines {
-        out.send(Response::Text(line)).await;
+        for warning in manager.member_warnings().into_iter().filter(|warning| warning.subject == name) {
+            context.warn(Warning::Votes { volume: warning.subject, fact: warning.fact, rule: warning.rule });
+        }
     }
     Ok(())
 }
 
 /// Refuses a change of a resource that the cluster runs from `.res` files, with the way to make it a volume.
-fn check_is_not_in_files(manager: &Manager, state: &ClusterState, command: &VolumeCommand) -> Result<(), CatalogError> {
-    use VolumeCommand as V;
-    match command {
-        V::Set { name, .. }
-        | V::Grow { name, .. }
-        | V::ReplaceDisk { name, .. }
-        | V::AddCopy { name, .. }
-        | V::RemoveCopy { name, .. }
-        | V::MoveSite { name, .. }
-        | V::Convert { name }
-            if !state.catalog().volumes.contains_key(name) && manager.has_grants(name).is_some() =>
-        {
-            let message = format!("{name} is defined in .res files, and this command needs a volume; adopt it first");
-            Err(CatalogError::usage(message).next(format!("volume adopt {name}")))
-        }
-        _ => Ok(()),
+fn check_is_not_in_files(manager: &Manager, state: &ClusterState, name: &str, action: &Action) -> Outcome {
+    use Action as A;
+    let is_exempt = matches!(action, A::CreateVolume(_) | A::AdoptVolume(_) | A::DeleteVolume(_) | A::Rollback(_));
+    if is_exempt || state.catalog().volumes.contains_key(name) || manager.has_grants(name).is_none() {
+        return Ok(());
     }
-}
-
-fn dump(state: &ClusterState, name: &str) -> Result<String, CatalogError> {
-    let volume = state.catalog().volume(name)?;
-    if volume.copies.is_empty() {
-        return Err(CatalogError::new(format!("{name} is still being created")).next(format!("volume show {name}")));
-    }
-    Ok(definition::render(state, name, volume).trim_end().to_owned())
+    let message = format!("{name} is defined in .res files, and this command needs a volume; adopt it first");
+    Err(CatalogError::usage(message).next(format!("volume adopt {name}")))
 }
 
 /// One run of a command on one volume.
 pub(super) struct Run<'a> {
+    pub(super) context: &'a Context,
     pub(super) manager: Arc<Manager>,
     pub(super) waiter: Waiter<'a>,
 }
 
-impl Run<'_> {
-    async fn create(&self, request: &NewVolume, origin: Origin<'_>) -> Outcome {
+impl<'a> Run<'a> {
+    pub(super) async fn new(
+        context: &'a Context,
+        name: &'a str,
+        before: Arc<ClusterState>,
+    ) -> Result<Self, CatalogError> {
+        let waiter = Waiter { node: &context.node, out: &context.out, name, before };
+        Ok(Self { context, manager: context.manager().await?, waiter })
+    }
+
+    /// The goal of an operation that stops the volume.
+    pub(super) fn served_as_before(&self) -> Goal {
+        if catalog::holder(&self.waiter.before, self.waiter.name).is_some() { Goal::Served } else { Goal::Committed }
+    }
+
+    async fn create(&self, wanted: &CreateVolume) -> Outcome {
         let (name, before) = (self.waiter.name, &self.waiter.before);
-        let (request, note) = self.with_growable_file_system(request, origin).await;
+        let origin = match &wanted.source {
+            Some(source) => Origin::Snapshot { volume: &source.volume, snapshot: &source.snapshot },
+            None => Origin::Blank { size: wanted.size.unwrap_or_default() },
+        };
+        let mut request = released::new_volume(wanted);
+        let without_growth = self.choose_file_system(&mut request, origin).await;
         let request = &request;
         let checked = |edit: &Edit<'_>| {
             let mut volume = catalog::check_new_volume(edit, request, origin)?;
@@ -141,49 +122,52 @@ impl Run<'_> {
                 edit.require_safety_level();
             }
             let id = catalog::plan_create(edit, request, origin, volume, &offers)?;
+            catalog::change_labels(edit, name, None, &wanted.labels)?;
             Ok((id, resync_targets(edit.volume(name)?)))
         };
-        let (id, targets) = self.manager.update_catalog(plan).await?;
+        let (id, targets) = self.context.commit(Goal::Served, plan).await?;
         self.finish(id, &OperationKind::Create).await?;
         let state = self.waiter.until_served(false).await?;
         let volume = state.catalog().volume(name)?;
-        let mut lines = vec![format!(
-            "created the volume {name} with {} on {}",
-            format_size(volume.size),
-            node_list(volume.copies.keys())
-        )];
-        lines.extend(note);
-        lines.extend(self.sync_notes(volume, &targets).await);
-        lines.extend(self.where_served(&state, volume).await);
-        Ok(lines)
+        let nodes = volume.copies.keys().cloned().collect();
+        self.context.note(Note::VolumeCreated { volume: name.into(), size: volume.size, nodes });
+        match without_growth {
+            Some(node) if request.fs != wanted.fs => self.context.note(Note::XfsChosen { node }),
+            Some(node) => self.context.warn(Warning::FileSystemCannotGrow { node }),
+            None => {}
+        }
+        self.note_sync(volume, targets).await;
+        self.note_where_served(&state, volume).await;
+        Ok(())
     }
 
-    /// Chooses XFS in place of the default if ext4 could not grow while it is mounted. Also returns a note for the operator.
-    async fn with_growable_file_system(&self, request: &NewVolume, origin: Origin<'_>) -> (NewVolume, Option<String>) {
+    /// Chooses XFS in place of the default if ext4 could not grow while it is mounted. Returns the node where it could not.
+    async fn choose_file_system(&self, request: &mut NewVolume, origin: Origin<'_>) -> Option<String> {
         let before = &self.waiter.before;
         if request.mount.is_none() || request.fs.as_deref() == Some("xfs") || !matches!(origin, Origin::Blank { .. }) {
-            return (request.clone(), None);
+            return None;
         }
         let is_candidate = |node: &&String| request.nodes.is_empty() || request.nodes.contains(node);
         let nodes: Vec<_> =
             before.members.keys().filter(is_candidate).filter(|node| catalog::is_online(before, node)).collect();
         let support = probe::file_system_support(&self.manager, &nodes).await;
-        let Some(node) = support.without_ext4_growth else { return (request.clone(), None) };
+        let node = support.without_ext4_growth?;
         let mut xfs = request.clone();
         xfs.fs = Some("xfs".into());
         let fits = catalog::check_new_volume(&Edit::new(before, Timestamp::default(), 0), &xfs, origin).is_ok();
         if request.fs.is_none() && fits && !support.lacks_xfs {
-            return (
-                xfs,
-                Some(format!(
-                    "the file system is XFS, because shimaid on {node} lacks CAP_SYS_RESOURCE to grow a mounted ext4"
-                )),
-            );
+            *request = xfs;
         }
-        let warning = format!(
-            "WARNING: the ext4 file system cannot grow while it is mounted, because shimaid on {node} lacks CAP_SYS_RESOURCE"
-        );
-        (request.clone(), Some(warning))
+        Some(node)
+    }
+
+    async fn adopt(&self, pool: Option<&str>) -> Outcome {
+        let name = self.waiter.name;
+        let adoption = adopt::inspect(&self.manager, &self.waiter.before, name, pool).await?;
+        let nodes = self.context.commit(Goal::Saved, |edit| adoption.record(edit, name)).await?;
+        self.context.note(Note::Adopted { volume: name.into(), nodes });
+        self.context.note(Note::DefinitionUnused { volume: name.into() });
+        Ok(())
     }
 
     /// Fails if the Primary has the volume mounted, and could not grow its file system.
@@ -205,9 +189,10 @@ impl Run<'_> {
         }
     }
 
-    async fn set(&self, options: &[(String, String)]) -> Outcome {
-        let name = self.waiter.name;
+    async fn set(&self, request: &SetVolume) -> Outcome {
+        let (name, options) = (self.waiter.name, &Vec::from_iter(request.options.clone()));
         let change = |edit: &mut Edit<'_>| {
+            catalog::change_labels(edit, name, None, &request.labels)?;
             let sites = catalog::copy_set(edit.state, name).map(catalog::site_sizes).unwrap_or_default();
             let volume = edit.volume(name)?;
             definition::apply_options(volume, options)?;
@@ -224,12 +209,16 @@ impl Run<'_> {
             }
             Ok(rebuilds && sites.len() > 1)
         };
-        let cannot_rebuild = self.manager.update_catalog(change).await?;
-        let mut lines = vec![format!("saved the options of {name}, which its nodes now apply")];
-        lines.extend(
-            cannot_rebuild.then(|| format!("WARNING: rebuild-after has no effect while {name} has several sites")),
-        );
-        Ok(lines)
+        let cannot_rebuild = self.context.commit(Goal::Saved, change).await?;
+        self.context.note(match (self.context.has_changed(), options.is_empty()) {
+            (false, _) => Note::Unchanged,
+            (true, true) => Note::LabelsSaved { volume: name.into() },
+            (true, false) => Note::OptionsSaved { volume: name.into() },
+        });
+        if cannot_rebuild {
+            self.context.warn(Warning::RebuildHasNoEffect { volume: name.into() });
+        }
+        Ok(())
     }
 
     async fn grow(&self, size: u64) -> Outcome {
@@ -239,27 +228,31 @@ impl Run<'_> {
             catalog::plan_grow(&mut Edit::new(&self.waiter.before, Timestamp::default(), 0), name, size, &offers);
         trial.err().filter(|error| !error.is_transient).map_or(Ok(()), Err)?;
         self.check_file_system_can_grow().await?;
-        if let Some(id) = self.manager.update_catalog(|edit| catalog::plan_grow(edit, name, size, &offers)).await? {
+        let planned = self.context.commit(Goal::Served, |edit| catalog::plan_grow(edit, name, size, &offers)).await?;
+        self.context.set_changed(planned.is_some());
+        if let Some(id) = planned {
             self.finish(id, &OperationKind::Grow).await?;
         }
         let state = self.waiter.until_served(true).await?;
         let volume = state.catalog().volume(name)?;
-        let mut lines = vec![format!("the size of {name} is {}", format_size(volume.size))];
-        lines.extend(volume.mount.as_ref().map(|mount| match mount.state {
-            MountState::Ready => format!("the file system on {} has grown too", mount.directory),
-            _ => format!("the file system of {name} grows when it is mounted at {}", mount.directory),
-        }));
-        for node in self.waiter.until_in_sync(&[]).await {
-            lines.push(format!("a resync is filling the copy on {node}"));
+        self.context.note(Note::VolumeSize { volume: name.into(), size: volume.size });
+        if let Some(mount) = volume.mount.clone() {
+            self.context.note(match mount.state {
+                MountState::Ready => Note::FileSystemGrown { directory: mount.directory },
+                _ => Note::FileSystemGrowsLater { volume: name.into(), directory: mount.directory },
+            });
         }
-        Ok(lines)
+        for node in self.waiter.until_in_sync(&[]).await {
+            self.context.note(Note::Resyncing { node });
+        }
+        Ok(())
     }
 
     async fn roll_back(&self, snapshot: &str, is_forced: bool) -> Outcome {
         let (name, before) = (self.waiter.name, &self.waiter.before);
         if before.catalog().volume(name)?.schedules.contains_key(&catalog::JobKind::Snapshot) {
             // A rollback that is refused for its users must not cancel a scheduled snapshot.
-            users::check(self.waiter.node, name, Action::Rollback, is_forced).await?;
+            users::check(self.waiter.node, name, users::Action::Rollback, is_forced).await?;
             crate::daemon::storage::schedules::yield_to_rollback(self.waiter.node, name, snapshot).await?;
         }
         let offers = self.offers_for_copies(true).await?;
@@ -271,26 +264,26 @@ impl Run<'_> {
             &offers,
         );
         trial.err().filter(|error| !error.is_transient).map_or(Ok(()), Err)?;
-        self.check_users(Action::Rollback, is_forced).await?;
+        self.check_users(users::Action::Rollback, is_forced).await?;
         let plan = |edit: &mut Edit<'_>| {
             let (id, saved_as) =
                 self.plan_checked(edit, is_forced, |edit| catalog::plan_rollback(edit, name, snapshot, &offers))?;
             Ok((id, saved_as, resync_targets(edit.volume(name)?)))
         };
-        let (id, saved_as, targets) = self.manager.update_catalog(plan).await?;
+        let (id, saved_as, targets) = self.context.commit(self.served_as_before(), plan).await?;
         let mut state =
             self.finish(id, &OperationKind::Rollback { snapshot: snapshot.into(), saved_as: saved_as.clone() }).await?;
         if catalog::holder(before, name).is_some() {
             state = self.waiter.until_served(false).await?;
         }
         let volume = state.catalog().volume(name)?;
-        let mut lines = vec![format!("rolled {name} back to the snapshot {snapshot}")];
+        self.context.note(Note::RolledBack { volume: name.into(), snapshot: snapshot.into() });
         if volume.snapshots.contains_key(&saved_as) {
-            lines.push(format!("the replaced data is in the snapshot {name}@{saved_as}"));
+            self.context.note(Note::ReplacedDataSaved { volume: name.into(), snapshot: saved_as });
         }
-        lines.extend(self.sync_notes(volume, &targets).await);
-        lines.extend(self.where_served(&state, volume).await);
-        Ok(lines)
+        self.note_sync(volume, targets).await;
+        self.note_where_served(&state, volume).await;
+        Ok(())
     }
 
     async fn replace_disk(&self, node: &str, pool: Option<&str>) -> Outcome {
@@ -302,14 +295,14 @@ impl Run<'_> {
         let needs = old.is_none().then(|| Needs::of_new_host(name, volume, None, false));
         let offers =
             probe::offers(&self.manager, before, needs.as_ref(), |it| (it == node).then(|| pool.to_owned())).await;
-        let id = self.manager.update_catalog(|edit| catalog::plan_replace(edit, name, node, pool, &offers)).await?;
+        let id =
+            self.context.commit(Goal::Committed, |edit| catalog::plan_replace(edit, name, node, pool, &offers)).await?;
         self.finish(id, &OperationKind::Replace).await?;
-        let mut lines = vec![format!(
-            "{name} has a new disk on {node}, which a resync is filling; `shimai status` shows the progress"
-        )];
-        let adopted = old.filter(|copy| copy.disk.pool.is_none());
-        lines.extend(adopted.map(|copy| format!("kept the disk {} on {node}", copy.disk.path)));
-        Ok(lines)
+        self.context.note(Note::DiskReplaced { volume: name.into(), node: node.into() });
+        if let Some(adopted) = old.filter(|copy| copy.disk.pool.is_none()) {
+            self.context.note(Note::DiskKept { path: adopted.disk.path.clone(), node: node.into() });
+        }
+        Ok(())
     }
 
     async fn delete(&self, keeps_disks: bool, is_forced: bool) -> Outcome {
@@ -317,27 +310,28 @@ impl Run<'_> {
         // A cluster resource that depends on the volume is a better explanation than its processes.
         catalog::plan_delete(&mut Edit::new(before, Timestamp::default(), 0), name, keeps_disks)?;
         let volume = before.catalog().volume(name)?;
-        self.check_users(Action::Delete, is_forced).await?;
+        self.check_users(users::Action::Delete, is_forced).await?;
         let plan = |edit: &mut Edit<'_>| {
             self.plan_checked(edit, is_forced, |edit| catalog::plan_delete(edit, name, keeps_disks))
         };
-        if let Some(id) = self.manager.update_catalog(plan).await? {
+        if let Some(id) = self.context.commit(Goal::Committed, plan).await? {
             self.finish(id, &OperationKind::Delete { keeps_disks }).await?;
         }
         let state = self.waiter.until_disks_are_removed().await?;
-        let mut lines = vec![format!("deleted the volume {name}")];
-        let kept = volume.copies.iter().filter(|(_, copy)| keeps_disks || copy.disk.pool.is_none());
-        lines.extend(kept.map(|(node, copy)| format!("kept the disk {} on {node}", copy.disk.path)));
+        self.context.note(Note::VolumeDeleted { volume: name.into() });
+        for (node, copy) in volume.copies.iter().filter(|(_, copy)| keeps_disks || copy.disk.pool.is_none()) {
+            self.context.note(Note::DiskKept { path: copy.disk.path.clone(), node: node.clone() });
+        }
         let absent: BTreeSet<&String> =
             state.catalog().tombstones.values().filter(|it| it.disk.volume == name).map(|it| &it.node).collect();
-        lines.extend(absent.iter().map(|node| super::wait::pending_removal(&state, node)));
-        Ok(lines)
+        absent.iter().for_each(|node| self.context.note(pending_removal(&state, node)));
+        Ok(())
     }
 
     /// Refuses the command while the volume has users, or warns about them if it is forced.
-    async fn check_users(&self, action: Action, is_forced: bool) -> Result<(), CatalogError> {
+    async fn check_users(&self, action: users::Action, is_forced: bool) -> Result<(), CatalogError> {
         for warning in users::check(self.waiter.node, self.waiter.name, action, is_forced).await? {
-            self.waiter.out.send(Response::Text(warning)).await;
+            self.context.warn(warning);
         }
         Ok(())
     }
@@ -351,7 +345,8 @@ impl Run<'_> {
     ) -> Result<T, CatalogError> {
         let name = self.waiter.name;
         if edit.volume(name)?.id != self.waiter.before.catalog().volume(name)?.id {
-            return Err(CatalogError::new(format!("the volume {name} was deleted in the meantime")));
+            return Err(CatalogError::new(format!("the volume {name} was deleted in the meantime"))
+                .with_kind(ErrorKind::NotFound));
         }
         let (planned, needs_no_clients) = (plan(edit)?, !is_forced && edit.has_safety_level());
         if let Some(operation) = edit.catalog.volumes.get_mut(name).and_then(|volume| volume.operation.as_mut()) {
@@ -370,7 +365,7 @@ impl Run<'_> {
     }
 
     /// Waits for an operation that has just been planned. If it is undone, also waits until its new disks are gone.
-    pub(super) async fn finish(&self, id: u64, kind: &OperationKind) -> Result<Arc<ClusterState>, RequestError> {
+    pub(super) async fn finish(&self, id: u64, kind: &OperationKind) -> Result<Arc<ClusterState>, CatalogError> {
         crash_point("command:planned");
         let result = self.waiter.until_committed(id, kind).await;
         if result.is_err() && self.manager.current_state().is_some() {
@@ -380,28 +375,30 @@ impl Run<'_> {
         result
     }
 
-    /// Waits for the copies that need no resync, and returns a line for each copy that is not in sync.
-    async fn sync_notes(&self, volume: &Volume, targets: &[String]) -> Vec<String> {
-        let (name, port) = (self.waiter.name, volume.port);
-        let late = self.waiter.until_in_sync(targets).await.into_iter().map(|node| {
-            format!("WARNING: the copy on {node} is not in sync; check that TCP port {port} is open between the nodes, and run `shimai why {name}` there")
-        });
-        late.chain(targets.iter().map(|node| format!("a resync is filling the copy on {node}"))).collect()
+    /// Waits for the copies that need no resync, and reports each copy that is not in sync.
+    async fn note_sync(&self, volume: &Volume, targets: Vec<String>) {
+        for node in self.waiter.until_in_sync(&targets).await {
+            self.context.warn(Warning::CopyNotInSync { node, port: volume.port, volume: self.waiter.name.into() });
+        }
+        targets.into_iter().for_each(|node| self.context.note(Note::Resyncing { node }));
     }
 
-    /// The lines that say where clients find the volume.
-    pub(super) async fn where_served(&self, state: &ClusterState, volume: &Volume) -> Vec<String> {
-        let name = self.waiter.name;
-        let Some(primary) = catalog::holder(state, name) else { return Vec::new() };
+    /// Reports where clients find the volume.
+    pub(super) async fn note_where_served(&self, state: &ClusterState, volume: &Volume) {
+        let (name, context) = (self.waiter.name, self.context);
+        let Some(primary) = catalog::holder(state, name) else { return };
         let uris = probe::probe(&self.manager, primary, name).await.map(|probe| probe.uris).unwrap_or_default();
-        let mut lines: Vec<String> = uris.iter().map(|uri| format!("served by {primary} at {uri}")).collect();
-        lines.extend(volume.mount.as_ref().map(|mount| format!("mounted on {primary} at {}", mount.directory)));
+        uris.iter().for_each(|uri| context.note(Note::Served { node: primary.into(), uri: uri.clone() }));
+        if let Some(mount) = &volume.mount {
+            context.note(Note::Mounted { node: primary.into(), directory: mount.directory.clone() });
+        }
         let is_read_only = !catalog::VolumeMounts::of(state).protected_volumes(state, name).is_empty();
         if is_read_only && uris.iter().any(|uri| !uri.starts_with("nbd+unix:")) {
-            lines.push(format!("network clients can only read {name} while the cluster mounts it"));
+            context.note(Note::ReadOnlyOverNetwork { volume: name.into() });
         }
-        lines.extend(volume.vip.as_ref().map(|vip| format!("the address {vip} is on {primary}")));
-        lines
+        if let Some(vip) = volume.vip.clone() {
+            context.note(Note::AddressStarted { vip, node: primary.into() });
+        }
     }
 }
 

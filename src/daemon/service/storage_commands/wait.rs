@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
+use crate::api::{ErrorKind, Id, Note};
 use crate::cluster::catalog::{
     self, CatalogError, MountState, Operation, OperationKind, Source, Stage, Volume, enabled_services, has_reached,
 };
@@ -12,10 +13,10 @@ use crate::cluster::effective;
 use crate::cluster::report::timeline::StorageKind;
 use crate::cluster::state::ClusterState;
 use crate::control::Response;
-use crate::daemon::host::error::RequestError;
 use crate::daemon::host::membership;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::node::Node;
+use crate::daemon::service::views::request_record;
 use crate::daemon::storage::probe::probe;
 use crate::manager::Manager;
 
@@ -35,13 +36,40 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(15);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 const FAILED_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The line for a node that has not deleted its old disks when a command ends.
-pub(super) fn pending_removal(state: &ClusterState, node: &str) -> String {
-    if catalog::is_online(state, node) {
-        format!("{node} is still deleting its disks; its pool may be slow or hung")
-    } else {
-        format!("{node} is offline, and deletes its disks when it returns")
-    }
+/// The note for a node that has not deleted its old disks when a command ends.
+pub(super) fn pending_removal(state: &ClusterState, node: &str) -> Note {
+    let node = node.to_owned();
+    if catalog::is_online(state, &node) { Note::RemovalSlow { node } } else { Note::RemovalDeferred { node } }
+}
+
+/// Waits until a recorded request has succeeded or failed, and returns the state that shows it.
+pub(in crate::daemon) async fn wait_for_request(
+    node: &Arc<Node>,
+    id: u64,
+    out: &ReplySink,
+) -> Result<Arc<ClusterState>, CatalogError> {
+    let before = membership::manager(node).await?.consensus().latest();
+    let record = request_record(&before, id)?;
+    let name = record.volume.as_deref().or(record.object.as_deref()).unwrap_or_default();
+    let waiter = Waiter { node, out, name, before: Arc::clone(&before) };
+    let check = |state: &ClusterState| {
+        if catalog::request_outcome(state, request_record(state, id)?).is_some() {
+            return Ok(None);
+        }
+        let activity = format!("waiting for the operation {}", Id(id));
+        let volume = record.volume.as_ref().and_then(|name| state.catalog().volumes.get(name));
+        let Some(volume) = volume.filter(|_| record.goal != catalog::Goal::SnapshotReady) else {
+            return pending(activity, [], true);
+        };
+        if let Some(operation) = &volume.operation {
+            return operation_progress(name, operation);
+        }
+        waiter.check_start(state, volume)?;
+        let has_long_step =
+            volume.needs_resize || volume.mount.as_ref().is_some_and(|it| it.state != MountState::Ready);
+        pending(activity, volume.copies.keys(), has_long_step && catalog::holder(state, name).is_some())
+    };
+    waiter.until(check).await
 }
 
 /// What a command is still waiting for.
@@ -77,14 +105,11 @@ impl Waiter<'_> {
         &self,
         id: u64,
         kind: &OperationKind,
-    ) -> Result<Arc<ClusterState>, RequestError> {
+    ) -> Result<Arc<ClusterState>, CatalogError> {
         let name = self.name;
         // The id of a new volume is that of its first operation.
         let own_id =
             self.before.catalog().volumes.get(name).filter(|_| *kind != OperationKind::Create).map_or(id, |it| it.id);
-        let undone = |reason: &str| {
-            CatalogError::new(format!("`shimai {}` was undone, and {name} is unchanged: {reason}", kind.command()))
-        };
         self.until(|state| {
             let Some(volume) = state.catalog().volumes.get(name).filter(|volume| volume.id == own_id) else {
                 return match kind {
@@ -94,7 +119,7 @@ impl Waiter<'_> {
                 };
             };
             if let Some(failure) = volume.failure.as_ref().filter(|failure| failure.operation == id) {
-                return Err(undone(&failure.reason).next(format!("volume show {name}")));
+                return Err(catalog::undone(name, kind, &failure.reason));
             }
             let Some(operation) = volume.operation.as_ref().filter(|operation| operation.id == id) else {
                 return Ok(None);
@@ -110,14 +135,11 @@ impl Waiter<'_> {
 
     /// Waits until the volume has a Primary, its file system exists, and its mount and its address have started. With
     /// `awaits_growth`, also until a mounted file system has grown.
-    pub(super) async fn until_served(&self, awaits_growth: bool) -> Result<Arc<ClusterState>, RequestError> {
+    pub(super) async fn until_served(&self, awaits_growth: bool) -> Result<Arc<ClusterState>, CatalogError> {
         let name = self.name;
         self.until(|state| {
             let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
-            self.check_failures(state, volume, |operation| matches!(operation, "start" | "promote"))?;
-            if let Some(failure) = volume.failure.as_ref().filter(|failure| failure.operation == volume.id) {
-                return Err(CatalogError::new(failure.reason.clone()).next(format!("volume show {name}")));
-            }
+            self.check_start(state, volume)?;
             let services = enabled_services(state, name, volume);
             let Some(own) = services.first() else { return Ok(None) };
             let primary = catalog::holder(state, name).filter(|node| has_reached(state, node, own, "promote"));
@@ -172,12 +194,15 @@ impl Waiter<'_> {
     }
 
     /// Waits until a resync has filled a new copy, and a synchronous one is in the in-sync set.
-    pub(super) async fn until_filled(&self, node: &String) -> Result<Arc<ClusterState>, RequestError> {
+    pub(super) async fn until_filled(&self, node: &String) -> Result<Arc<ClusterState>, CatalogError> {
         let name = self.name;
         self.until(|state| {
             let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
             if !volume.copies.contains_key(node) || catalog::is_leaving(state, name, node) {
-                return Err(CatalogError::new(format!("the copy of {name} on {node} was removed in the meantime")));
+                return Err(CatalogError::of(
+                    ErrorKind::Failed,
+                    format!("the copy of {name} on {node} was removed in the meantime"),
+                ));
             }
             self.check_failures(state, volume, |operation| operation == "start")?;
             let is_ready =
@@ -191,7 +216,7 @@ impl Waiter<'_> {
     }
 
     /// Waits until a new diskless host of the serving site has reached a copy, so that it can be promoted.
-    pub(super) async fn until_connected(&self, node: &String) -> Result<Arc<ClusterState>, RequestError> {
+    pub(super) async fn until_connected(&self, node: &String) -> Result<Arc<ClusterState>, CatalogError> {
         let name = self.name;
         self.until(|state| {
             let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
@@ -210,7 +235,7 @@ impl Waiter<'_> {
     }
 
     /// Waits until a host that is leaving has been removed.
-    pub(super) async fn until_host_is_removed(&self, node: &str) -> Result<Arc<ClusterState>, RequestError> {
+    pub(super) async fn until_host_is_removed(&self, node: &str) -> Result<Arc<ClusterState>, CatalogError> {
         let name = self.name;
         self.until(|state| {
             let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
@@ -226,7 +251,7 @@ impl Waiter<'_> {
     }
 
     /// Waits until the copies have the snapshots of a removed host, as far as the online nodes can achieve that.
-    pub(super) async fn until_snapshots_have_left(&self, old: &str) -> Result<Arc<ClusterState>, RequestError> {
+    pub(super) async fn until_snapshots_have_left(&self, old: &str) -> Result<Arc<ClusterState>, CatalogError> {
         let name = self.name;
         self.until(|state| {
             let nodes = Vec::from_iter(catalog::nodes_moving_snapshots(state, name, old));
@@ -237,13 +262,16 @@ impl Waiter<'_> {
     }
 
     /// Waits until the Primary and the whole in-sync set are in a site.
-    pub(super) async fn until_site_serves(&self, site: u8) -> Result<Arc<ClusterState>, RequestError> {
+    pub(super) async fn until_site_serves(&self, site: u8) -> Result<Arc<ClusterState>, CatalogError> {
         let name = self.name;
         self.until(|state| {
             let (volume, set) =
                 state.catalog().volumes.get(name).zip(catalog::copy_set(state, name)).ok_or_else(|| self.deleted())?;
             if set.site != site {
-                return Err(CatalogError::new(format!("{name} was moved to another site in the meantime")));
+                return Err(CatalogError::of(
+                    ErrorKind::Failed,
+                    format!("{name} was moved to another site in the meantime"),
+                ));
             }
             self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote" | "promote"))?;
             let is_there = |node: &str| set.site_of(node) == Some(site);
@@ -261,7 +289,7 @@ impl Waiter<'_> {
     }
 
     /// Waits a limited time until the online nodes have deleted the volume's discarded disks.
-    pub(super) async fn until_disks_are_removed(&self) -> Result<Arc<ClusterState>, RequestError> {
+    pub(super) async fn until_disks_are_removed(&self) -> Result<Arc<ClusterState>, CatalogError> {
         let (name, start) = (self.name, Instant::now());
         let is_awaited = |node: &str| {
             let had_failed = catalog::has_lost_disk(&self.before, name, node);
@@ -283,7 +311,7 @@ impl Waiter<'_> {
     }
 
     /// Calls `check` after each change of the state, and returns the state that ends the wait.
-    async fn until(&self, check: impl Fn(&ClusterState) -> Check) -> Result<Arc<ClusterState>, RequestError> {
+    async fn until(&self, check: impl Fn(&ClusterState) -> Check) -> Result<Arc<ClusterState>, CatalogError> {
         let start = Instant::now();
         let (mut activity, mut activity_since, mut healthy_at, mut report_at) =
             (String::new(), start, start, start + PROGRESS_INTERVAL);
@@ -302,12 +330,12 @@ impl Waiter<'_> {
                     Ok(false) => healthy_at = Instant::now(),
                     Ok(true) => (healthy_at, activity_since) = (Instant::now(), Instant::now()),
                     Err(problem) if healthy_at.elapsed() >= PROBLEM_TIMEOUT => {
-                        return Err(self.unfinished(&problem).into());
+                        return Err(problem);
                     }
                     Err(_) => {}
                 }
                 if !pending.is_unbounded && activity_since.elapsed() >= SCHEDULER_TIMEOUT {
-                    return Err(self.unfinished(&format!("no progress for two minutes: {activity}")).into());
+                    return Err(self.unfinished(&format!("no progress for two minutes: {activity}")));
                 }
                 report_at = Instant::now() + PROGRESS_INTERVAL;
             }
@@ -320,7 +348,7 @@ impl Waiter<'_> {
 
     /// Sends the progress of the slowest node to the client, and returns whether a node is copying data. The error is what
     /// currently prevents progress.
-    async fn report_progress(&self, manager: &Manager, pending: &Pending) -> Result<bool, String> {
+    async fn report_progress(&self, manager: &Manager, pending: &Pending) -> Result<bool, CatalogError> {
         let mut problem = manager.current_state().is_none().then(|| "this node has no quorum".to_owned());
         let mut percents = Vec::new();
         for node in &pending.nodes {
@@ -332,7 +360,17 @@ impl Waiter<'_> {
         }
         let (sentence, percent) = (pending.activity.clone(), percents.into_iter().min().map(f64::from));
         self.out.send(Response::Progress { sentence, percent, rate_bytes_per_s: None, seconds_left: None }).await;
-        problem.map_or(Ok(percent.is_some()), Err)
+        problem.map_or(Ok(percent.is_some()), |why| Err(self.unfinished(&why)))
+    }
+
+    /// Fails if the volume, its file system or its address could not be started.
+    fn check_start(&self, state: &ClusterState, volume: &Volume) -> Result<(), CatalogError> {
+        let name = self.name;
+        self.check_failures(state, volume, |operation| matches!(operation, "start" | "promote"))?;
+        if let Some(failure) = volume.failure.as_ref().filter(|failure| failure.operation == volume.id) {
+            return Err(CatalogError::of(ErrorKind::Failed, failure.reason.clone()).next(format!("volume show {name}")));
+        }
+        Ok(())
     }
 
     /// Fails if an operation of one of the volume's cluster resources has failed since the command began.
@@ -352,7 +390,7 @@ impl Waiter<'_> {
                 let (operation, service) = (&failure.operation, &failure.service);
                 let reason = status.reasons.get(service).map_or("", String::as_str);
                 let message = format!("the change is saved, but {operation} of {service} failed on {node}: {reason}");
-                return Err(CatalogError::new(message).next(format!("why {service}")));
+                return Err(CatalogError::of(ErrorKind::Failed, message).next(format!("why {service}")));
             }
         }
         Ok(())
@@ -360,19 +398,22 @@ impl Waiter<'_> {
 
     fn unfinished(&self, why: &str) -> CatalogError {
         let name = self.name;
-        CatalogError::new(format!("the change of {name} is saved and continues, but has not finished: {why}"))
-            .next(format!("why {name}"))
+        CatalogError::of(
+            ErrorKind::Unfinished,
+            format!("the change of {name} is saved and continues, but has not finished: {why}"),
+        )
+        .next(format!("why {name}"))
     }
 
     fn deleted(&self) -> CatalogError {
-        CatalogError::new(format!("the volume {} was deleted in the meantime", self.name))
+        CatalogError::of(ErrorKind::Failed, format!("the volume {} was deleted in the meantime", self.name))
     }
 
     /// An undone creation leaves no record, so only the timeline has the reason.
     fn creation_failure(&self, state: &ClusterState) -> CatalogError {
         let mut events = state.timeline.after(self.before.timeline.last());
         match events.rfind(|event| event.storage() == Some((StorageKind::OperationUndone, self.name))) {
-            Some(event) => CatalogError::new(format!("cannot create {}: {}", self.name, event.detail)).next("timeline"),
+            Some(event) => catalog::undone(self.name, &OperationKind::Create, &event.detail),
             None => self.deleted(),
         }
     }

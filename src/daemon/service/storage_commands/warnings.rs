@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::cluster::catalog::{self, Disk, VolumeCommand};
+use super::context::Context;
+use crate::api::{Action, Warning};
+use crate::cluster::catalog::{self, Disk};
+use crate::cluster::commands::Hazard;
 use crate::cluster::state::{ClusterState, MemberKind};
 use crate::daemon::storage::pools;
 use crate::daemon::storage::probe;
@@ -19,13 +22,13 @@ pub(super) struct PlacementCheck<'a> {
 
 impl<'a> PlacementCheck<'a> {
     /// Inspects the mount points while they are still visible. Returns `None` for a command that places nothing.
-    pub(super) async fn begin(manager: &Manager, before: &'a ClusterState, command: &'a VolumeCommand) -> Option<Self> {
-        use VolumeCommand as V;
+    pub(super) async fn begin(manager: &Manager, before: &'a ClusterState, action: &'a Action) -> Option<Self> {
         let mount_of = |name: &str| Some(&before.catalog().volumes.get(name)?.mount.as_ref()?.directory);
-        let (name, directory) = match command {
-            V::Create { volume, .. } | V::Clone { volume, .. } => (&volume.name, volume.mount.as_ref()),
-            V::AddCopy { name, .. } | V::ReplaceDisk { name, .. } => (name, mount_of(name)),
-            V::Rollback { name, .. } => (name, None),
+        let name = action.volume()?;
+        let directory = match action {
+            Action::CreateVolume(request) => request.mount.as_ref(),
+            Action::AddCopy(_) | Action::ReplaceDisk(_) => mount_of(name),
+            Action::Rollback(_) => None,
             _ => return None,
         };
         let (volume, mut nodes_with_files) = (before.catalog().volumes.get(name), Vec::new());
@@ -37,39 +40,39 @@ impl<'a> PlacementCheck<'a> {
                 nodes_with_files.push(node);
             }
         }
-        Some(Self { before, name, is_rollback: matches!(command, V::Rollback { .. }), nodes_with_files })
+        Some(Self { before, name, is_rollback: matches!(action, Action::Rollback(_)), nodes_with_files })
     }
 
-    /// Returns the warnings once the command has succeeded.
-    pub(super) async fn warnings(self, manager: &Arc<Manager>) -> Vec<String> {
+    /// Adds the warnings once the command has succeeded.
+    pub(super) async fn warn(self, context: &Context, manager: &Arc<Manager>) {
         let (name, state) = (self.name, manager.consensus().latest());
-        let Some(volume) = state.catalog().volumes.get(name) else { return Vec::new() };
+        let Some(volume) = state.catalog().volumes.get(name) else { return };
         let has_new_disk = |pool: &str, node: &str| {
             let disk = volume.copies.get(node).map(|copy| &copy.disk);
             disk.is_some_and(|disk| disk.pool.as_deref() == Some(pool)) && disk != self.old_disk(node)
         };
-        let hazards = pools::hazards(manager, has_new_disk).await;
-        let mut lines: Vec<String> = hazards.iter().map(pools::warning_line).collect();
+        warn_of_hazards(context, pools::hazards(manager, has_new_disk).await);
         for (node, copy) in volume.hosts() {
             if let Some(mount) = volume.mount.as_ref().filter(|_| self.nodes_with_files.contains(&node)) {
-                let directory = &mount.directory;
-                lines.push(format!(
-                    "WARNING: {directory} on {node} is not empty, and {name} hides those files while it is mounted there; \
-                     they are not replicated, so copy what you need into the volume"
-                ));
+                let directory = mount.directory.clone();
+                context.warn(Warning::FilesHidden { directory, node: node.clone(), volume: name.into() });
             }
             let adopted = self.old_disk(node).filter(|disk| self.is_rollback && disk.pool.is_none());
-            if let (Some(Disk { path: old, .. }), Disk { pool: Some(pool), path: new, .. }) = (adopted, &copy.disk) {
-                lines.push(format!(
-                    "WARNING: {name} on {node} has moved from the adopted disk {old} to {new} in pool {pool}; to use \
-                     another pool, run `shimai volume replace-disk {name} {node} --pool POOL`"
-                ));
+            if let (Some(Disk { path: old, .. }), Disk { pool: Some(pool), path: new, .. }) =
+                (adopted.cloned(), copy.disk.clone())
+            {
+                context.warn(Warning::AdoptedDiskLeft { volume: name.into(), node: node.clone(), old, new, pool });
             }
         }
-        lines
     }
 
     fn old_disk(&self, node: &str) -> Option<&Disk> {
         Some(&self.before.catalog().volumes.get(self.name)?.copies.get(node)?.disk)
+    }
+}
+
+pub(super) fn warn_of_hazards(context: &Context, hazards: Vec<Hazard>) {
+    for hazard in hazards {
+        context.warn(Warning::PoolHazard { hazard: hazard.id.into(), description: hazard.sentence });
     }
 }

@@ -9,7 +9,6 @@
 //!
 //! Not here: which disks should exist. The catalog in the cluster log decides that.
 
-mod commands;
 mod copy;
 mod directory;
 mod error;
@@ -17,6 +16,7 @@ mod lvm;
 mod lvm_report;
 mod responsiveness;
 mod risks;
+mod setup;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -34,11 +34,11 @@ use crate::cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, Poo
 use crate::engine::offline::INITIAL_STRIPING;
 use crate::metadata::layout::Striping;
 
-pub(in crate::daemon) use self::commands::{SetupRequest, TOPIC as SETUP_TOPIC, perform};
 pub(in crate::daemon) use self::directory::check_writable;
 pub(in crate::daemon) use self::error::PoolError;
 pub(in crate::daemon) use self::responsiveness::{HungPool, PoolCalls, RESPONSE_TIMEOUT};
-pub(in crate::daemon) use self::risks::{hazards, warning_line};
+pub(in crate::daemon) use self::risks::hazards;
+pub(in crate::daemon) use self::setup::{SetupAction, SetupRequest, SetupState, TOPIC as SETUP_TOPIC};
 pub(in crate::daemon) use self::usage::{TOPIC as USAGE_TOPIC, UsageCache, local_usage, measure, usage_on};
 
 const MIB: u64 = 1 << 20;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use super::{Backend, PoolStorage, commands, lvm};
+use super::{Backend, PoolStorage, lvm, setup};
 use crate::cluster::catalog::{self, Catalog, DEFAULT_POOL, Disk};
 use crate::cluster::commands::Hazard;
 use crate::cluster::state::MemberKind;
@@ -133,7 +133,7 @@ pub(in crate::daemon) async fn hazards(
         let Some(kind) = state.catalog().pool_kind(pool) else { continue };
         for (node, _) in state.members.iter().filter(|(_, member)| member.kind == MemberKind::Node) {
             if catalog::is_online(&state, node) && state.catalog().has_pool_on(pool, node) && is_selected(pool, node) {
-                calls.spawn(boxed(commands::inspect(Arc::clone(manager), pool.to_owned(), kind.clone(), node.clone())));
+                calls.spawn(boxed(setup::inspect(Arc::clone(manager), pool.to_owned(), kind.clone(), node.clone())));
             }
         }
     }
@@ -141,9 +141,4 @@ pub(in crate::daemon) async fn hazards(
     found.sort_by(|one, other| one.sentence.cmp(&other.sentence));
     found.dedup_by(|one, other| one.sentence == other.sentence);
     found
-}
-
-/// The line with which a command reports a hazard.
-pub(in crate::daemon) fn warning_line(hazard: &Hazard) -> String {
-    format!("WARNING: {}", hazard.sentence)
 }

@@ -11,7 +11,6 @@ use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::membership;
-use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::storage::node::Node;
 use crate::daemon::storage::{pools, snapshots};
 use crate::io::date;
@@ -29,7 +28,7 @@ pub(super) async fn run(node: &Arc<Node>, volume: &str, start: Timestamp) -> Res
     let retention = SnapshotRetention::new(volume, record, &name);
     let pools = measure_before(&manager, record).await;
     drop(manager);
-    let created = snapshots::create(node, volume, &name, true, &ReplySink::discarding()).await;
+    let created = snapshots::create_scheduled(node, volume, &name).await;
     // This also runs after a failure, because a lowered `--keep` may be what makes room.
     let deleted = delete_old_snapshots(node, volume, &retention, &pools).await;
     created.and(deleted).map(|()| name)

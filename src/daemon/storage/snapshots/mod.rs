@@ -11,7 +11,6 @@
 //! Not here: the decisions (`cluster::catalog`), and rollback and clone, which are operations on a volume.
 
 mod chunk;
-mod commands;
 mod coordinator;
 mod error;
 mod exports;
@@ -20,6 +19,7 @@ mod part;
 mod reconciler;
 mod resync;
 mod transfer;
+mod wait;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -37,11 +37,11 @@ use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 
-pub(in crate::daemon) use self::commands::{create, perform};
 pub(in crate::daemon) use self::error::SnapshotError;
 pub(in crate::daemon) use self::fetch::Download;
 pub(in crate::daemon) use self::resync::{perform_resync_handler, resync_hook, resync_problem};
 pub(in crate::daemon) use self::transfer::TransferError;
+pub(in crate::daemon) use self::wait::{create_scheduled, update_exports, wait_until_finished};
 pub(in crate::daemon) use crate::manager::agents::thaw_leftovers;
 
 pub(in crate::daemon) const TOPIC: &str = "snapshot";

@@ -1,6 +1,4 @@
-//! The commands `pool create` and `pool delete`.
-//!
-//! `pool create` checks the pool on every node before it sets up any, and removes the markers again if one node fails.
+//! Checks a pool on a node, and writes or removes its marker there.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,17 +6,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::risks::{Risk, hazards, warning_line};
+use super::risks::Risk;
 use super::{Backend, PoolError, PoolStorage};
-use crate::cluster::catalog::{self, CatalogError, PoolCommand, PoolKind};
+use crate::cluster::catalog::{self, CatalogError, PoolKind};
 use crate::cluster::commands::Hazard;
-use crate::control::Response;
-use crate::daemon::host::error::RequestError;
-use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::host::{member_calls, membership};
+use crate::daemon::host::member_calls;
 use crate::daemon::storage::node::Node;
 use crate::io::device_stack;
-use crate::io::task::spawn;
 use crate::manager::Manager;
 
 /// The topic of the member call that carries a [`SetupRequest`].
@@ -37,7 +31,7 @@ pub(in crate::daemon) struct SetupRequest {
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-enum SetupAction {
+pub(in crate::daemon) enum SetupAction {
     Check,
     SetUp,
     /// Removes a directory's marker.
@@ -55,6 +49,10 @@ pub(in crate::daemon) enum SetupState {
 }
 
 impl SetupRequest {
+    pub(in crate::daemon) fn new(pool: &str, kind: PoolKind) -> Self {
+        Self { pool: pool.into(), kind, action: SetupAction::Check }
+    }
+
     /// Performs the request on this node. It blocks.
     pub(in crate::daemon) fn carry_out(self, node: &Node) -> Result<SetupState, PoolError> {
         let state = node.try_manager().ok_or(PoolError::NoManager)?.consensus().latest();
@@ -72,13 +70,20 @@ impl SetupRequest {
         Ok(if is_ready { SetupState::Ready } else { SetupState::NotSetUp })
     }
 
-    async fn send(&self, manager: &Manager, node: &str, action: SetupAction) -> Result<SetupState, CatalogError> {
+    pub(in crate::daemon) async fn send(
+        &self,
+        manager: &Manager,
+        node: &str,
+        action: SetupAction,
+    ) -> Result<SetupState, CatalogError> {
         let reply = member_calls::ask(manager, node, TOPIC, &Self { action, ..self.clone() }, CALL_TIMEOUT).await;
-        reply.map_err(|why| CatalogError::new(format!("cannot create pool {} on {node}: {why}", self.pool)))
+        reply.map_err(|why| {
+            CatalogError::new(format!("cannot create pool {} on {node}: {why}", self.pool)).with_kind(why.kind())
+        })
     }
 
     /// Removes the pool's markers where that is possible. One that stays does not prevent a later `pool create`.
-    async fn release(&self, manager: &Manager, nodes: &[String]) {
+    pub(in crate::daemon) async fn release(&self, manager: &Manager, nodes: &[String]) {
         let state = manager.consensus().latest();
         for node in nodes.iter().filter(|node| catalog::is_online(&state, node)) {
             let _ = self.send(manager, node, SetupAction::Release).await;
@@ -107,67 +112,4 @@ fn refuse_replicated(node: &Node, path: &Path) -> Result<(), PoolError> {
         true => Err(PoolError::Replicated(path.to_owned())),
         false => Ok(()),
     }
-}
-
-/// Runs a `pool` command.
-pub(in crate::daemon) async fn perform(
-    node: &Arc<Node>,
-    command: PoolCommand,
-    out: &ReplySink,
-) -> Result<(), RequestError> {
-    let manager = membership::manager(node).await?;
-    // The task continues if the client disconnects, so that no pool is left half set up.
-    let task = spawn(async move {
-        match command {
-            PoolCommand::Create { name, kind, nodes } => create(&manager, &name, kind, &nodes).await,
-            PoolCommand::Delete { name } => delete(&manager, &name).await,
-            _ => Err(CatalogError::new("this daemon does not know that pool command; upgrade it")),
-        }
-    });
-    out.send(Response::Text(task.await.map_err(|_| RequestError::Interrupted)??)).await;
-    Ok(())
-}
-
-async fn create(manager: &Arc<Manager>, name: &str, kind: PoolKind, nodes: &[String]) -> Result<String, CatalogError> {
-    let state = manager.writable_state().await?;
-    let plan = catalog::plan_pool(&state, name, &kind, nodes)?;
-    let request = SetupRequest { pool: name.to_owned(), kind: plan.kind.clone(), action: SetupAction::Check };
-    let mut unprepared = Vec::new();
-    for node in &plan.nodes {
-        if request.send(manager, node, SetupAction::Check).await? == SetupState::NotSetUp {
-            unprepared.push(node.clone());
-        }
-    }
-    if unprepared.is_empty() && !plan.changes_catalog {
-        return Err(CatalogError::new(format!("pool {name} already exists")).next("pool list"));
-    }
-    let mut lines = vec![format!("pool {name} is ready on {}", plan.nodes.join(", "))];
-    for node in &unprepared {
-        match request.send(manager, node, SetupAction::SetUp).await {
-            // The marker has appeared since the check, so another node has written it.
-            Ok(SetupState::Ready) => lines.push(format!(
-                "WARNING: {node} shares the directory of pool {name} with another node, so one failure can destroy both \
-                 copies; give each node its own disk"
-            )),
-            Ok(_) => {}
-            Err(error) => {
-                request.release(manager, &unprepared).await;
-                return Err(error);
-            }
-        }
-    }
-    // If the outcome is unknown, the markers must stay, because the pool may exist.
-    manager.update_catalog(|edit| catalog::create_pool(edit, name, &kind, nodes)).await?;
-    let found = hazards(manager, |pool, _| pool == name).await;
-    lines.extend(found.iter().map(warning_line));
-    Ok(lines.join("\n"))
-}
-
-async fn delete(manager: &Manager, name: &str) -> Result<String, CatalogError> {
-    let pool = manager.update_catalog(|edit| catalog::delete_pool(edit, name)).await?;
-    let nodes = catalog::pool_nodes(&manager.consensus().latest(), &pool);
-    SetupRequest { pool: name.to_owned(), kind: pool.kind, action: SetupAction::Release }
-        .release(manager, &nodes)
-        .await;
-    Ok(format!("deleted pool {name}; its directory or volume group is unchanged"))
 }

@@ -1,0 +1,81 @@
+//! The flags that all changes share, and the request that a command line becomes.
+
+use clap::Args;
+
+use super::arguments::Format;
+use crate::api::{Action, ChangeOptions, Id, Request, build};
+
+/// A request, and how to print its reply.
+pub(super) struct Invocation {
+    pub(super) request: Request,
+    pub(super) format: Format,
+}
+
+impl Invocation {
+    pub(super) fn if_not_exists(self, is_set: bool) -> Self {
+        self.with(|options| options.if_not_exists = is_set)
+    }
+
+    pub(super) fn if_exists(self, is_set: bool) -> Self {
+        self.with(|options| options.if_exists = is_set)
+    }
+
+    fn with(mut self, change: impl FnOnce(&mut ChangeOptions)) -> Self {
+        if let Request::Change { options, .. } = &mut self.request {
+            change(options);
+        }
+        self
+    }
+}
+
+// The flags of every change. clap would show a doc comment as the help of the command.
+#[derive(Clone, Debug, Args)]
+pub struct ChangeFlags {
+    #[command(flatten)]
+    format: Format,
+    /// An idempotency key: the same command with the same key changes nothing a second time
+    #[arg(long, value_name = "TEXT")]
+    key: Option<String>,
+    /// Return as soon as the cluster has accepted the operation
+    #[arg(long)]
+    no_wait: bool,
+}
+
+// The flags of a change of an existing volume.
+#[derive(Clone, Debug, Args)]
+pub struct VolumeFlags {
+    #[command(flatten)]
+    change: ChangeFlags,
+    /// Refuse unless the volume has this id
+    #[arg(long, value_name = "ID")]
+    volume_id: Option<Id>,
+}
+
+// The flags of a change that names an existing snapshot.
+#[derive(Clone, Debug, Args)]
+pub struct SnapshotFlags {
+    #[command(flatten)]
+    of_volume: VolumeFlags,
+    /// Refuse unless the snapshot has this id
+    #[arg(long, value_name = "ID")]
+    snapshot_id: Option<Id>,
+}
+
+impl ChangeFlags {
+    pub(super) fn invoke(self, action: Action) -> Invocation {
+        let Self { format, key, no_wait } = self;
+        Invocation { request: Request::change(action, build!(ChangeOptions { key, no_wait })), format }
+    }
+}
+
+impl VolumeFlags {
+    pub(super) fn invoke(self, action: Action) -> Invocation {
+        self.change.invoke(action).with(|options| options.volume_id = self.volume_id)
+    }
+}
+
+impl SnapshotFlags {
+    pub(super) fn invoke(self, action: Action) -> Invocation {
+        self.of_volume.invoke(action).with(|options| options.snapshot_id = self.snapshot_id)
+    }
+}

@@ -1,0 +1,153 @@
+//! Turns a parsed command line into a request of the API.
+
+use super::arguments::{
+    self, NewCopyArguments, NewVolumeArguments, OperationArguments, OperationId, PoolArguments, ScheduleArguments,
+    SnapshotArguments, SnapshotName, StorageArguments, VolumeArguments,
+};
+use super::flags::Invocation;
+use crate::api::view::{Job, PoolKind};
+use crate::api::{Action, ChangeOptions, OperationQuery, Request, Selection, action, build};
+
+/// The [`Action`] with these fields.
+macro_rules! act {
+    ($name:ident $fields:tt) => { Action::$name(build!(action::$name $fields)) };
+}
+
+/// `force` is the value of `--force`.
+pub(super) fn invocation(command: StorageArguments, force: bool) -> Invocation {
+    match command {
+        StorageArguments::Volume(command) => volume(command, force),
+        StorageArguments::Snapshot(command) => snapshot(command, force),
+        StorageArguments::Pool(command) => pool(command),
+        StorageArguments::Schedule(command) => schedule(command),
+        StorageArguments::Operation(command) => operation(command),
+    }
+}
+
+fn volume(command: VolumeArguments, force: bool) -> Invocation {
+    use VolumeArguments as V;
+    match command {
+        V::Create { name, size, new, options, if_not_exists, flags } => {
+            flags.invoke(new_volume(name, Some(size), None, new, options)).if_not_exists(if_not_exists)
+        }
+        V::Clone { source: (volume, snapshot), name, size, new, options, if_not_exists, flags } => {
+            let source = Some(build!(action::SnapshotName { volume, snapshot }));
+            flags.invoke(new_volume(name, size, source, new, options)).if_not_exists(if_not_exists)
+        }
+        V::List { labels, format } => {
+            Invocation { request: Request::Volumes(build!(Selection { labels: labels.into_iter().collect() })), format }
+        }
+        V::Show { name, format } => {
+            Invocation { request: Request::Volumes(build!(Selection { name: Some(name) })), format }
+        }
+        V::Set { name, options, labels, flags } => {
+            let (options, labels) = (options.into_iter().collect(), labels.into_iter().collect());
+            flags.invoke(act!(SetVolume { volume: name, options, labels }))
+        }
+        V::Grow { name, size, flags } => flags.invoke(act!(GrowVolume { volume: name, size })),
+        V::Delete { name, keep_disks, if_exists, flags, .. } => {
+            flags.invoke(act!(DeleteVolume { volume: name, keep_disks, force })).if_exists(if_exists)
+        }
+        V::Adopt { name, pool, if_not_exists, flags } => {
+            flags.invoke(act!(AdoptVolume { volume: name, pool })).if_not_exists(if_not_exists)
+        }
+        V::ReplaceDisk { name, node, pool, flags } => flags.invoke(act!(ReplaceDisk { volume: name, node, pool })),
+        V::AddCopy { name, node, is_asynchronous: asynchronous, diskless, site_of, new, if_not_exists, flags } => {
+            let NewCopyArguments { pool, address } = new;
+            let action = act!(AddCopy { volume: name, node, pool, asynchronous, diskless, site_of, address });
+            flags.invoke(action).if_not_exists(if_not_exists)
+        }
+        V::ReplaceCopy { name, old, node, new: NewCopyArguments { pool, address }, if_not_exists, flags } => {
+            let action = act!(AddCopy { volume: name, node, pool, address, replaces: Some(old) });
+            flags.invoke(action).if_not_exists(if_not_exists)
+        }
+        V::RemoveCopy { name, node, if_exists, flags } => {
+            flags.invoke(act!(RemoveCopy { volume: name, node })).if_exists(if_exists)
+        }
+        V::MoveSite { name, node, flags } => flags.invoke(act!(MoveSite { volume: name, node })),
+        V::Convert { name, multi_copy, flags, .. } => flags.invoke(act!(ConvertVolume { volume: name, multi_copy })),
+        V::ResyncSnapshot { .. } => unreachable!("this command has only its released form"),
+    }
+}
+
+fn new_volume(
+    name: String,
+    size: Option<u64>,
+    source: Option<action::SnapshotName>,
+    new: NewVolumeArguments,
+    options: Vec<(String, String)>,
+) -> Action {
+    let NewVolumeArguments { pool, copies, nodes, mount, fs, vip, multi_copy, labels } = new;
+    let (options, labels) = (options.into_iter().collect(), labels.into_iter().collect());
+    act!(CreateVolume { name, size, source, pool, nodes, copies, multi_copy, mount, fs, vip, options, labels })
+}
+
+fn snapshot(command: SnapshotArguments, force: bool) -> Invocation {
+    use SnapshotArguments as S;
+    match command {
+        S::Create { snapshot: SnapshotName { volume, name }, labels, if_not_exists, flags } => {
+            let labels = labels.into_iter().collect();
+            flags.invoke(act!(CreateSnapshot { volume, snapshot: name, labels })).if_not_exists(if_not_exists)
+        }
+        S::List { volume, labels, format } => {
+            let labels = labels.into_iter().collect();
+            Invocation { request: Request::Snapshots(build!(Selection { volume, labels })), format }
+        }
+        S::Delete { snapshot: SnapshotName { volume, name }, if_exists, flags } => {
+            flags.invoke(act!(DeleteSnapshot { volume, snapshot: name })).if_exists(if_exists)
+        }
+        S::Rollback { snapshot: SnapshotName { volume, name }, flags, .. } => {
+            flags.invoke(act!(Rollback { volume, snapshot: name, force }))
+        }
+    }
+}
+
+fn pool(command: PoolArguments) -> Invocation {
+    match command {
+        PoolArguments::Create { name, dir, thin, lvm, lvm_thin, nodes, if_not_exists, flags } => {
+            let kind = (dir
+                .map(|path| if thin { PoolKind::ThinDirectory { path } } else { PoolKind::Directory { path } }))
+            .or(lvm.map(|group| PoolKind::Lvm { group }))
+            .or(lvm_thin.map(|(group, pool)| PoolKind::LvmThin { group, pool }))
+            .expect("clap requires one");
+            flags.invoke(act!(CreatePool { name, kind, nodes })).if_not_exists(if_not_exists)
+        }
+        PoolArguments::List(format) => Invocation { request: Request::Pools(Selection::default()), format },
+        PoolArguments::Delete { name, if_exists, flags } => {
+            flags.invoke(act!(DeletePool { name })).if_exists(if_exists)
+        }
+    }
+}
+
+fn schedule(command: ScheduleArguments) -> Invocation {
+    let kind = |job| match job {
+        arguments::Job::Snapshot => Job::Snapshot,
+        arguments::Job::Backup => Job::Backup,
+        arguments::Job::Verify => Job::Verify,
+    };
+    match command {
+        ScheduleArguments::Create { volume, job, every, keep, to, if_not_exists, flags } => {
+            let action = act!(SetSchedule { volume, job: kind(job), every_seconds: every, keep, directory: to });
+            flags.invoke(action).if_not_exists(if_not_exists)
+        }
+        ScheduleArguments::List { volume, format } => {
+            Invocation { request: Request::Schedules(build!(Selection { volume })), format }
+        }
+        ScheduleArguments::Delete { volume, job, if_exists, flags } => {
+            flags.invoke(act!(DeleteSchedule { volume, job: kind(job) })).if_exists(if_exists)
+        }
+    }
+}
+
+fn operation(command: OperationArguments) -> Invocation {
+    use OperationArguments as O;
+    let (request, format) = match command {
+        O::List { volume, format } => (Request::Operations(build!(Selection { volume })), format),
+        O::Show(OperationId { id, format }) => (Request::Operation(build!(OperationQuery { id })), format),
+        O::Wait(OperationId { id, format }) => (Request::Operation(build!(OperationQuery { id, wait: true })), format),
+        O::Cancel(OperationId { id, format }) => {
+            (Request::change(act!(CancelOperation { id }), ChangeOptions::default()), format)
+        }
+    };
+    Invocation { request, format }
+}

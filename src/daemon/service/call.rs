@@ -1,0 +1,69 @@
+//! The entry point of the management API, for the admin socket and for HTTP.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use super::{storage_commands, views};
+use crate::api::view::VolumeView;
+use crate::api::{ApiError, ErrorKind, Reply, Request};
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::node::Node;
+
+/// The sender of a request, as its transport has authenticated it.
+#[derive(Clone, Debug)]
+pub(in crate::daemon) struct Caller {
+    /// The name in the list of operations and in the timeline.
+    pub(in crate::daemon) name: String,
+    /// Whether the request came through the admin socket, whose clients may read secrets.
+    pub(in crate::daemon) is_local: bool,
+}
+
+impl Caller {
+    /// A client of the admin socket.
+    pub(in crate::daemon) fn local(node: &Node, uid: u32) -> Self {
+        let user = if uid == 0 { "root".to_owned() } else { format!("uid-{uid}") };
+        Self { name: format!("{user}@{}", node.name()), is_local: true }
+    }
+}
+
+/// Answers a request. Dropping the future ends only the wait: a change that is in the cluster log continues.
+///
+/// The future is boxed, so that each transport does not contain all handlers.
+pub(in crate::daemon) fn call<'a>(
+    node: &'a Arc<Node>,
+    caller: &'a Caller,
+    request: Request,
+    progress: &'a Arc<ReplySink>,
+) -> Pin<Box<dyn Future<Output = Result<Reply, ApiError>> + Send + 'a>> {
+    Box::pin(async move {
+        let mut reply = match request {
+            Request::Definition(_) | Request::PrepareRestore(_) if !caller.is_local => {
+                return Err(ApiError::new(ErrorKind::Denied, "this request is accepted only on the admin socket"));
+            }
+            Request::Change { action, options } => {
+                Reply::Change(Box::new(storage_commands::perform(node, caller, &action, options, progress).await?))
+            }
+            Request::PrepareRestore(check) => {
+                Reply::Change(Box::new(storage_commands::prepare_restore(node, &check).await?))
+            }
+            query => views::answer(node, &query, progress).await?,
+        };
+        if !caller.is_local {
+            hide_handlers(&mut reply);
+        }
+        Ok(reply)
+    })
+}
+
+/// A handler is a command line, which can contain a password.
+fn hide_handlers(reply: &mut Reply) {
+    let volumes: &mut [VolumeView] = match reply {
+        Reply::Change(change) => change.volume.as_mut_slice(),
+        Reply::Volumes(list) => &mut list.items,
+        Reply::Storage(view) => &mut view.volumes,
+        _ => return,
+    };
+    for volume in volumes {
+        volume.options.retain(|name, _| !name.starts_with("handlers."));
+    }
+}

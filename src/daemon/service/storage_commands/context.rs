@@ -1,0 +1,154 @@
+//! One request for a change while its handler runs: commits it, and collects the reply.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Notify;
+
+use crate::api::{Action, ApiError, Change, ChangeOptions, Id, Note, Warning};
+use crate::cluster::catalog::{CatalogError, Edit, Goal, Submission};
+use crate::cluster::state::ClusterState;
+use crate::daemon::host::membership;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::node::Node;
+use crate::manager::Manager;
+use crate::watch::storage_view::{self, api_error, operation_view, volume_view};
+
+/// What every handler of a change gets.
+pub(super) struct Context {
+    pub(super) node: Arc<Node>,
+    /// The sink for progress reports.
+    pub(super) out: Arc<ReplySink>,
+    pub(super) submission: Submission,
+    pub(super) options: ChangeOptions,
+    result: Mutex<Collected>,
+    detached: Notify,
+}
+
+#[derive(Default)]
+struct Collected {
+    change: Change,
+    is_admitted: bool,
+    /// The id of the request's record in the catalog.
+    record: Option<u64>,
+}
+
+impl Context {
+    pub(super) fn new(
+        node: &Arc<Node>,
+        out: &Arc<ReplySink>,
+        submission: Submission,
+        options: ChangeOptions,
+    ) -> Arc<Self> {
+        let (node, out) = (Arc::clone(node), Arc::clone(out));
+        Arc::new(Self { node, out, submission, options, result: Mutex::default(), detached: Notify::new() })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Collected> {
+        self.result.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) async fn manager(&self) -> Result<Arc<Manager>, CatalogError> {
+        Ok(membership::manager(&self.node).await?)
+    }
+
+    /// Commits what `plan` changes. The first commit of a request also checks its key and its ids, and records it as an
+    /// operation that ends at `goal`. A caller that does not wait gets its reply then, and the handler is dropped.
+    pub(super) async fn commit<T: Send>(
+        &self,
+        goal: Goal,
+        mut plan: impl FnMut(&mut Edit<'_>) -> Result<T, CatalogError> + Send,
+    ) -> Result<T, CatalogError> {
+        let mut value = None;
+        self.commit_any(goal, &mut |edit: &mut Edit<'_>| plan(edit).map(|result| value = Some(result))).await?;
+        Ok(value.expect("the plan has succeeded"))
+    }
+
+    async fn commit_any(&self, goal: Goal, plan: Plan<'_>) -> Result<(), CatalogError> {
+        let (manager, is_admitted) = (self.manager().await?, self.is_admitted());
+        let change = |edit: &mut Edit<'_>| match is_admitted {
+            true => plan(edit).map(|()| (edit.has_changes(), None)),
+            false => self.submission.plan(edit, &goal, &mut *plan).map(|it| (it.has_changes, it.record)),
+        };
+        let (has_changes, record) = manager.update_catalog(change).await?;
+        let mut result = self.lock();
+        (result.is_admitted, result.record) = (true, result.record.or(record));
+        result.change.changed |= has_changes;
+        if record.is_some() && goal != Goal::Saved && self.options.no_wait {
+            self.detached.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Makes this request a part of an operation that has a record already.
+    pub(super) fn join(&self, record: u64) {
+        let mut result = self.lock();
+        (result.is_admitted, result.record) = (true, Some(record));
+    }
+
+    /// Whether the request has passed its first commit, or has joined another.
+    pub(super) fn is_admitted(&self) -> bool {
+        self.lock().is_admitted
+    }
+
+    pub(super) fn record(&self) -> Option<u64> {
+        self.lock().record
+    }
+
+    /// Completes with the id of the operation when a caller that does not wait can get its reply.
+    pub(super) async fn until_detached(&self) -> u64 {
+        self.detached.notified().await;
+        self.record().expect("only a recorded request is detached")
+    }
+
+    pub(super) fn has_changed(&self) -> bool {
+        self.lock().change.changed
+    }
+
+    /// Overrides what the commits have shown, for a change outside the catalog or a commit that only repeats a check.
+    pub(super) fn set_changed(&self, changed: bool) {
+        self.lock().change.changed = changed;
+    }
+
+    pub(super) fn note(&self, note: Note) {
+        self.lock().change.notes.push(note.into());
+    }
+
+    pub(super) fn warn(&self, warning: Warning) {
+        self.lock().change.warnings.push(warning.into());
+    }
+
+    /// Completes the reply with the views of the objects that `action` concerns.
+    pub(super) fn reply(&self, action: &Action, result: Result<(), CatalogError>) -> Result<Change, ApiError> {
+        let record = self.record();
+        if let Err(mut error) = result.map_err(api_error) {
+            error.operation = record.map(Id);
+            return Err(error);
+        }
+        let mut change = self.lock().change.clone();
+        if let Some(state) = self.node.try_manager().map(|manager| manager.consensus().latest()) {
+            change.operation = record.and_then(|id| state.catalog().request(id)).map(|it| operation_view(&state, it));
+            add_views(&mut change, &state, action);
+        }
+        Ok(change)
+    }
+}
+
+/// A planning function without its type, so that the commit is compiled once.
+type Plan<'a> = &'a mut (dyn FnMut(&mut Edit<'_>) -> Result<(), CatalogError> + Send);
+
+fn add_views(change: &mut Change, state: &ClusterState, action: &Action) {
+    if let Action::CreatePool(pool) = action {
+        change.pools = storage_view::of(state).pools.into_iter().filter(|it| it.name == pool.name).collect();
+    }
+    let Some((name, stored)) = action.volume().and_then(|name| state.catalog().volumes.get_key_value(name)) else {
+        return;
+    };
+    let volume = change.volume.insert(volume_view(state, name, stored));
+    match action {
+        Action::CreateSnapshot(own) => {
+            change.snapshot = volume.snapshots.iter().find(|it| it.name == own.snapshot).cloned()
+        }
+        Action::SetSchedule(own) => change.schedule = volume.schedules.iter().find(|it| it.job == own.job).cloned(),
+        _ => {}
+    }
+}

@@ -1,0 +1,44 @@
+//! The commands `snapshot create` and `snapshot delete`.
+
+use super::context::Context;
+use crate::api::Note;
+use crate::api::action::{CreateSnapshot, DeleteSnapshot};
+use crate::cluster::catalog::{self, CatalogError, Edit, Goal};
+use crate::daemon::storage::snapshots::{update_exports, wait_until_finished};
+
+/// Takes a snapshot, and returns when each node that has it exports it.
+pub(super) async fn create(context: &Context, request: &CreateSnapshot) -> Result<(), CatalogError> {
+    let CreateSnapshot { volume, snapshot: name, labels, .. } = request;
+    let plan = |edit: &mut Edit<'_>| {
+        let id = catalog::request_snapshot(edit, volume, name, false)?;
+        catalog::change_labels(edit, volume, Some(name), labels).map(|()| id)
+    };
+    let id = context.commit(Goal::SnapshotReady, plan).await?;
+    let (state, snapshot) = wait_until_finished(&context.node, (volume, name, id), &context.out).await?;
+    let manager = context.manager().await?;
+    context.note(Note::SnapshotCreated { volume: volume.clone(), snapshot: name.clone() });
+    for node in state.catalog().volume(volume)?.copies.keys().cloned() {
+        if !snapshot.parts.contains_key(&node) && catalog::is_asynchronous(&state, volume, &node) {
+            context.note(Note::SnapshotSkipsAsynchronousCopy { node });
+        } else if !snapshot.parts.contains_key(&node) {
+            context.note(Note::SnapshotSkipsCopy { node });
+        } else if let Some(uri) = update_exports(&manager, &node, volume).await.remove(name) {
+            context.note(Note::SnapshotExported { node, uri });
+        }
+    }
+    Ok(())
+}
+
+/// Deletes a snapshot, and ends its exports. Its nodes free the disks afterwards.
+pub(super) async fn delete(context: &Context, request: &DeleteSnapshot) -> Result<(), CatalogError> {
+    let (manager, volume) = (context.manager().await?, &request.volume);
+    let snapshot =
+        context.commit(Goal::Saved, |edit| catalog::delete_snapshot(edit, volume, &request.snapshot)).await?;
+    let state = manager.consensus().latest();
+    for host in snapshot.parts.keys() {
+        if catalog::is_online(&state, host) {
+            update_exports(&manager, host, volume).await;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,175 @@
+//! Answers the queries of the API, from the log and from what only the nodes know.
+
+use std::mem::take;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::storage_commands::wait_for_request;
+use crate::api::view::{HealthProblem, HealthStatus, HealthView, MemberView, PoolView, VolumeView};
+use crate::api::{ApiError, ErrorKind, Id, OperationQuery, Reply, Request, Watch, build};
+use crate::cluster::catalog::{self, CatalogError, RequestRecord};
+use crate::cluster::report::health::HealthWarning;
+use crate::cluster::state::{ClusterState, Member, MemberKind};
+use crate::daemon::host::membership;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::monitoring::health;
+use crate::daemon::monitoring::storage_status::{from_log, measure_pools};
+use crate::daemon::node::Node;
+use crate::daemon::resources::multi_copy;
+use crate::daemon::storage::probe::probe;
+use crate::daemon::storage::users;
+use crate::daemon::storage::volumes::definition;
+use crate::manager::Manager;
+use crate::watch::storage_query::{self, named, not_found};
+use crate::watch::storage_view::{self, api_error, operation_view};
+
+/// How long a list waits for the usage of a pool.
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a member waits for an operation that it does not know. Another member may just have started it.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a watch waits for a change, by default and at most. Proxies close a connection that is idle for a minute.
+const WATCH_SECONDS_DEFAULT: u32 = 30;
+const WATCH_SECONDS_MAX: u32 = 300;
+
+pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &ReplySink) -> Result<Reply, ApiError> {
+    match request {
+        Request::Health => return Ok(Reply::Health(health_view(node).await)),
+        Request::Operation(query) => return operation(node, query, out).await.map_err(api_error),
+        Request::Watch(watch) => wait_for_change(node, watch).await.map_err(api_error)?,
+        _ => {}
+    }
+    let manager = membership::manager(node).await.map_err(|error| api_error(error.into()))?;
+    // The state is not older than the version in the reply, so a watch from that version misses nothing.
+    let (view, state) = (from_log(&manager), manager.consensus().latest());
+    let mut reply = match request {
+        Request::Definition(name) => Reply::Definition(dump(&state, name).map_err(api_error)?),
+        Request::Nodes(selection) => {
+            let missing = |node: &str| not_found(format!("there is no node {node:?} in this cluster"), "node list");
+            Reply::Nodes(view.list(named(&members(&manager, &state), &selection.name, |it| &it.name, missing)?))
+        }
+        Request::Operations(selection) => {
+            let records = state
+                .catalog()
+                .requests
+                .iter()
+                .filter(|it| selection.volume.is_none() || it.volume == selection.volume);
+            Reply::Operations(view.list(records.map(|record| operation_view(&state, record)).collect()))
+        }
+        _ => storage_query::answer(&view, request)?,
+    };
+    match (request, &mut reply) {
+        (_, Reply::Pools(list)) => add_usage(&manager, &mut list.items).await,
+        (Request::Volumes(selection), Reply::Volumes(list)) => {
+            add_status(&manager, &mut list.items).await;
+            if let (Some(name), [volume]) = (&selection.name, &mut list.items[..]) {
+                volume.users = Some(users::find(node, name).await);
+            }
+        }
+        _ => {}
+    }
+    Ok(reply)
+}
+
+/// Returns at a later version, at a change of the quorum, or after the time that the watch allows.
+async fn wait_for_change(node: &Node, watch: &Watch) -> Result<(), CatalogError> {
+    let Some(after) = watch.after else { return Ok(()) };
+    let manager = membership::manager(node).await?;
+    let (mut states, mut quorum) = (manager.consensus().state(), manager.consensus().has_quorum());
+    drop(manager);
+    let had_quorum = *quorum.borrow();
+    let seconds = watch.wait_seconds.unwrap_or(WATCH_SECONDS_DEFAULT).min(WATCH_SECONDS_MAX);
+    tokio::select! {
+        _ = states.wait_for(|state| storage_view::version(state) > after) => {}
+        _ = quorum.wait_for(|has_quorum| *has_quorum != had_quorum) => {}
+        () = tokio::time::sleep(Duration::from_secs(seconds.into())) => {}
+    }
+    Ok(())
+}
+
+async fn operation(node: &Arc<Node>, query: &OperationQuery, out: &ReplySink) -> Result<Reply, CatalogError> {
+    let (id, mut states) = (query.id.0, membership::manager(node).await?.consensus().state());
+    let _ = timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|it| it.catalog().request(id).is_some()).await.is_ok() })
+        .await;
+    let state = if query.wait { wait_for_request(node, id, out).await? } else { Arc::clone(&states.borrow()) };
+    Ok(Reply::Operation(Box::new(operation_view(&state, request_record(&state, id)?))))
+}
+
+pub(super) fn request_record(state: &ClusterState, id: u64) -> Result<&RequestRecord, CatalogError> {
+    let message = || format!("there is no operation {}; only the recent ones are kept", Id(id));
+    state.catalog().request(id).ok_or_else(|| CatalogError::of(ErrorKind::NotFound, message()).next("operation list"))
+}
+
+fn members(manager: &Manager, state: &ClusterState) -> Vec<MemberView> {
+    let (leader, missing) = (manager.consensus().leadership().borrow().leader.clone(), manager.missing());
+    let view = |(name, member): (&String, &Member)| {
+        let configured = state.configuration().and_then(|it| it.nodes.iter().find(|node| node.name == *name));
+        let volumes = state.catalog().volumes.iter().filter(|(_, volume)| volume.host(name).is_some());
+        let is_arbiter = member.kind == MemberKind::Arbiter;
+        build!(MemberView {
+            name: name.clone(),
+            is_arbiter,
+            is_online: if is_arbiter { !missing.contains(name) } else { catalog::is_online(state, name) },
+            is_leader: leader.as_ref() == Some(name),
+            addresses: member.addresses.iter().map(ToString::to_string).collect(),
+            attributes: configured.map(|node| node.attributes.clone()).unwrap_or_default(),
+            volumes: volumes.map(|(volume, _)| volume.clone()).collect(),
+        })
+    };
+    state.members.iter().map(view).collect()
+}
+
+async fn health_view(node: &Arc<Node>) -> HealthView {
+    let found = health::warnings(node).await;
+    let has_quorum = node.try_manager().map_or_else(|| !membership::is_member(node), |it| it.current_state().is_some());
+    let status = match (has_quorum, found.is_empty()) {
+        (false, _) => HealthStatus::NoQuorum,
+        (true, false) => HealthStatus::Degraded,
+        (true, true) => HealthStatus::Ok,
+    };
+    let problem =
+        |HealthWarning { subject, fact, rule, command, .. }| build!(HealthProblem { subject, fact, rule, command });
+    build!(HealthView { status, warnings: found.into_iter().map(problem).collect() })
+}
+
+fn dump(state: &ClusterState, name: &str) -> Result<String, CatalogError> {
+    let volume = state.catalog().volume(name)?;
+    if volume.copies.is_empty() {
+        return Err(CatalogError::of(ErrorKind::Busy, format!("{name} is still being created"))
+            .next(format!("volume show {name}")));
+    }
+    Ok(definition::render(state, name, volume).trim_end().to_owned())
+}
+
+pub(super) async fn add_usage(manager: &Arc<Manager>, pools: &mut Vec<PoolView>) {
+    *pools = measure_pools(manager, take(pools), LIST_TIMEOUT).await;
+}
+
+/// Adds the URIs, the lags, and the errors of steps that are being retried.
+pub(super) async fn add_status(manager: &Arc<Manager>, volumes: &mut Vec<VolumeView>) {
+    let calls = JoinSet::from_iter(volumes.drain(..).map(|volume| with_status(Arc::clone(manager), volume)));
+    *volumes = calls.join_all().await;
+    volumes.sort_by(|a, b| a.name.cmp(&b.name));
+}
+
+async fn with_status(manager: Arc<Manager>, mut volume: VolumeView) -> VolumeView {
+    for copy in volume.copies.iter().chain(&volume.diskless_hosts).filter(|copy| copy.is_online) {
+        let Ok(status) = probe(&manager, &copy.node, &volume.name).await else { continue };
+        if status.is_serving {
+            volume.uri = status.uris.into_iter().next();
+        }
+        if let Some(problem) = status.problem.or(status.transfer_problem) {
+            volume.problem = Some(format!("{}: {problem}", copy.node));
+        }
+    }
+    if let Some(primary) = volume.primary.clone().filter(|_| volume.minimum.is_some())
+        && let Ok(Some(status)) = multi_copy::copy_status_on(&manager, &primary, &volume.name).await
+    {
+        storage_view::add_status(&mut volume, &status);
+    }
+    volume
+}
