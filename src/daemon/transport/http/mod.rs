@@ -1,21 +1,23 @@
-//! The monitoring ports: HTTP, and HAProxy's agent-check.
+//! The ports for monitoring and management: HTTP, and HAProxy's agent-check.
 //!
 //! ```text
 //! callers ─▶ (TLS) ─▶ hyper ─▶ routes ─▶ health checks: open to all
+//!                                     ├▶ v1: the management API
 //!                                     └▶ access: Host, password ─▶ page, report, metrics, events ─▶ operator, confirmed ─▶ actions
 //! ```
 //!
-//! Invariants: request bodies are never read. Request headers have a size limit and a timeout. Every change needs an
-//! operator's password.
+//! Invariants: only `v1` reads a request's body, and only after authentication. Headers and bodies have a size limit and a
+//! timeout. Every change needs an operator's password.
 //!
 //! `watch` computes the contents of the responses.
 
 mod access;
 mod body;
 mod routes;
+mod v1;
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,11 +32,12 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use self::access::HttpUsers;
+use self::access::{HttpUser, HttpUsers};
 use super::accept_loop;
 use crate::daemon::host::certificates;
 use crate::daemon::monitoring::collector;
 use crate::daemon::node::Node;
+use crate::daemon::service::Caller;
 use crate::io::task::spawn;
 use crate::watch::check::agent_line;
 
@@ -54,6 +57,22 @@ pub(in crate::daemon) struct HttpServer {
     node: Arc<Node>,
     secrets: watch::Sender<Secrets>,
     streams: Arc<Semaphore>,
+    limits: v1::Limits,
+}
+
+/// The other end of a connection.
+#[derive(Clone, Copy)]
+struct Client {
+    address: IpAddr,
+    has_tls: bool,
+}
+
+impl Client {
+    /// The caller for the timeline. The prefix keeps a user named `root` apart from the admin socket.
+    fn caller(self, user: Option<&HttpUser>) -> Caller {
+        let user = user.map_or("", |user| user.name.as_str());
+        Caller { name: format!("http:{user}@{}", self.address), is_local: false }
+    }
 }
 
 /// The most recently loaded TLS configuration and users of the HTTP port.
@@ -83,8 +102,12 @@ impl HttpServer {
     /// Starts serving the HTTP and agent-check ports that are configured.
     pub(in crate::daemon) async fn open(node: &Arc<Node>) -> anyhow::Result<Arc<Self>> {
         let secrets = watch::Sender::new(Secrets::read(node)?);
-        let http_server =
-            Arc::new(Self { node: Arc::clone(node), secrets, streams: Arc::new(Semaphore::new(STREAMS_MAX)) });
+        let http_server = Arc::new(Self {
+            node: Arc::clone(node),
+            secrets,
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            limits: v1::Limits::default(),
+        });
         let bind = async |address: SocketAddr, option: &str| {
             TcpListener::bind(address).await.with_context(|| format!("cannot listen on {option} {address}"))
         };
@@ -112,6 +135,8 @@ impl HttpServer {
 
     async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
         let tls = self.secrets.borrow().tls.clone();
+        let Ok(peer) = stream.peer_addr() else { return };
+        let client = Client { address: peer.ip().to_canonical(), has_tls: tls.is_some() };
         let stream: Box<dyn Stream> = match tls {
             None => Box::new(stream),
             Some(config) => match timeout(HEADER_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await {
@@ -121,8 +146,8 @@ impl HttpServer {
         };
         let http_server = &*self;
         let service = service_fn(|request: hyper::Request<_>| {
-            let (head, _) = request.into_parts();
-            async move { Ok::<_, Infallible>(routes::handle_request(http_server, &head).await) }
+            let (head, body) = request.into_parts();
+            async move { Ok::<_, Infallible>(routes::handle_request(http_server, client, &head, body).await) }
         });
         let mut server = http1::Builder::new();
         server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEADER_BYTES_MAX);

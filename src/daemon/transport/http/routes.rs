@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode as Code};
 use tokio::sync::mpsc;
 
-use super::HttpServer;
 use super::access::{HttpUser, is_own_host};
 use super::body::ResponseBody;
+use super::{Client, HttpServer, v1};
 use crate::control::{Request, Verb};
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::monitoring::collector::{REPORT_CACHE_TIME, copies, report};
@@ -22,7 +23,7 @@ use crate::io::task::spawn;
 use crate::watch::check::{Check, CheckScope, failure_reason, lag_bytes};
 use crate::watch::metrics;
 
-type Response = hyper::Response<ResponseBody>;
+pub(super) type Response = hyper::Response<ResponseBody>;
 type HttpError = (Code, String);
 
 const PLAIN: &str = "text/plain; charset=utf-8";
@@ -50,8 +51,11 @@ const ACTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// send it.
 const CONFIRM: &str = "shimai-confirm";
 
-pub(super) async fn handle_request(server: &HttpServer, head: &Parts) -> Response {
-    let mut response = route(server, head).await.unwrap_or_else(|(code, why)| full_response(code, PLAIN, why + "\n"));
+pub(super) async fn handle_request(server: &HttpServer, client: Client, head: &Parts, body: Incoming) -> Response {
+    let mut response = match head.uri.path().split('/').nth(1) {
+        Some("v1") => Box::pin(v1::handle_request(server, client, head, body)).await,
+        _ => route(server, head).await.unwrap_or_else(|(code, why)| full_response(code, PLAIN, why + "\n")),
+    };
     let specific_headers = match response.status() {
         Code::UNAUTHORIZED => Some((header::WWW_AUTHENTICATE, "Basic realm=\"shimai\", charset=\"UTF-8\"")),
         Code::METHOD_NOT_ALLOWED => Some((header::ALLOW, "GET, HEAD, OPTIONS")),
@@ -63,7 +67,7 @@ pub(super) async fn handle_request(server: &HttpServer, head: &Parts) -> Respons
         (header::CONTENT_SECURITY_POLICY, "default-src 'self'; img-src data:; frame-ancestors 'none'; base-uri 'none'"),
     ];
     for (name, value) in common_headers.into_iter().chain(specific_headers) {
-        response.headers_mut().insert(name, HeaderValue::from_static(value));
+        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
     }
     response
 }
@@ -113,7 +117,7 @@ async fn route(server: &HttpServer, head: &Parts) -> Result<Response, HttpError>
 }
 
 /// Checks the `Host` header and authenticates the request. Returns the user, or `None` if no users are configured.
-fn authenticate(server: &HttpServer, head: &Parts) -> Result<Option<HttpUser>, HttpError> {
+pub(super) fn authenticate(server: &HttpServer, head: &Parts) -> Result<Option<HttpUser>, HttpError> {
     let names = server.node.arguments().http_host.iter().map(String::as_str).chain([server.node.name()]);
     if !header_value(head, "host").is_some_and(|host| is_own_host(host, names)) {
         return Err((
@@ -181,7 +185,7 @@ async fn run_action(server: &HttpServer, head: &Parts, action: &str) -> Result<R
     error_response.map_or_else(|| Ok(full_response(Code::OK, PLAIN, "done\n")), |why| Err((Code::CONFLICT, why)))
 }
 
-fn header_value<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
+pub(super) fn header_value<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
     head.headers.get(name)?.to_str().ok()
 }
 
@@ -202,7 +206,7 @@ fn json(value: &impl serde::Serialize) -> Response {
     full_response(Code::OK, "application/json", serde_json::to_string(value).expect("the value has only string keys"))
 }
 
-fn full_response(code: Code, kind: &'static str, bytes: impl Into<Bytes>) -> Response {
+pub(super) fn full_response(code: Code, kind: &'static str, bytes: impl Into<Bytes>) -> Response {
     respond(code, kind, ResponseBody::Full(bytes.into()))
 }
 
