@@ -7,5 +7,6 @@ mod config_samples;
 mod import;
 mod metadata;
 mod metadata_text;
+mod openapi;
 mod options;
 mod wire;

@@ -96,6 +96,7 @@ pub(crate) const CLUSTER: Suite = Suite {
         "hung_disks::pair_continues_without_the_hung_disk_of_its_primary",
         "voters::member_without_a_vote_serves_a_volume",
         "partitions::isolated_primary_fails_over",
+        "ecosystem::http_api::every_route_needs_its_role_and_no_change_names_a_program_or_a_path",
         "ecosystem::package::six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing",
         "moves::ten_moves_lose_nothing_and_a_client_follows_the_address",
         "two_node::each_of_two_takes_over_when_the_other_is_lost",

@@ -131,7 +131,7 @@ pub(crate) const INTEROP: Step =
     suite("interop", "shimai paired with kernel DRBD in an emulated machine", &suites::INTEROP);
 
 pub(crate) const ECOSYSTEM_PACKAGES: Step =
-    background("ecosystem-packages", "a clean Debian, the browser driver, OpenTelemetry's definitions", "tidy", |_| {
+    background("ecosystem-packages", "a clean Debian, the browser driver, Python packages", "tidy", |_| {
         let mut command = Command::new("tests/tools/fetch-ecosystem");
         command.arg("target");
         Ok(command)

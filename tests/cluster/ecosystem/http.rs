@@ -21,6 +21,13 @@ pub(super) fn add_users(node: &mut Node) {
     node.daemon_arguments.extend(["--http-users".into(), path.display().to_string()]);
 }
 
+/// Gives the port a self-signed certificate for `localhost`.
+pub(super) fn use_tls(node: &mut Node) {
+    let args = "req -x509 -newkey ed25519 -nodes -subj /CN=localhost -keyout server-key.pem -out server-cert.pem";
+    run(tool("openssl").args(args.split(' ')).current_dir(&node.dir));
+    node.daemon_arguments.extend(["--http-tls-certificates".into(), node.dir.display().to_string()]);
+}
+
 /// Returns a pair with the HTTP port enabled and alpha promoted.
 pub(super) fn pair(prepare: impl FnOnce(&mut Node)) -> Cluster {
     let mut cluster = Cluster::new(Options { disk_mib: 8, net: vec!["verify-alg crc32c"], ..Options::default() });
@@ -42,9 +49,7 @@ fn curl(node: &Node, line: &str) -> String {
 #[test]
 fn checks_are_public_views_need_a_password_actions_a_confirming_operator() {
     let cluster = pair(|node| {
-        let args = "req -x509 -newkey ed25519 -nodes -subj /CN=localhost -keyout server-key.pem -out server-cert.pem";
-        run(tool("openssl").args(args.split(' ')).current_dir(&node.dir));
-        node.daemon_arguments.extend(["--http-tls-certificates".into(), node.dir.display().to_string()]);
+        use_tls(node);
         add_users(node);
     });
     let request = |line: &str| {

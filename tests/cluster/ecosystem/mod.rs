@@ -1,7 +1,7 @@
 //! Integration tests with systemd, dpkg, Pacemaker, HAProxy, keepalived, NBD clients, Prometheus, snmpd and a browser.
 //!
 //! Commands and files come from the pages in `docs`. `cargo xtask test ecosystem-packages` fetches the dependencies.
-//! `SHIMAI_ECOSYSTEM_FULL=1` raises the number of failovers.
+//! `SHIMAI_ECOSYSTEM_FULL=1` raises the number of failovers and of generated HTTP requests.
 
 mod balancers;
 mod clients;
@@ -11,6 +11,7 @@ mod doc_commands;
 mod drivers;
 mod fence_agent;
 mod http;
+mod http_api;
 #[path = "../../interop/image.rs"]
 mod image;
 mod local_devices;

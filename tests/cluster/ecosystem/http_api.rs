@@ -1,0 +1,242 @@
+//! Tests of `/v1`, with curl and schemathesis as clients.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use shimai::api::http;
+
+use super::http::{add_users, listen, use_tls};
+use super::testbed::poll_slowly;
+use super::{Server, repo_path};
+use crate::harness::Node;
+use crate::harness::network::{address, inside};
+use crate::harness::tools::{run, spawn};
+use crate::volume_lab::{VolumeLab, items};
+
+const VIEWER: &str = "-uvera:only-looks-at-things";
+const OPERATOR: &str = "-uotto:may-also-do-things";
+const LOOPBACK: &str = "http://127.0.0.1:9942";
+
+/// Restarts a node with the HTTP port.
+fn open_port(lab: &mut VolumeLab, side: usize, options: &[fn(&mut Node)]) {
+    lab.kill(side);
+    listen(&mut lab.nodes[side]);
+    options.iter().for_each(|add| add(&mut lab.nodes[side]));
+    lab.start(side, None);
+    lab.wait_for_members();
+}
+
+/// curl on a node.
+#[derive(Clone)]
+struct Client {
+    namespace: String,
+    server: String,
+    options: Vec<String>,
+}
+
+impl Client {
+    fn new(on: &Node, server: &str) -> Self {
+        Self { namespace: on.namespace.clone(), server: server.into(), options: Vec::new() }
+    }
+
+    fn with(&self, option: &str) -> Self {
+        let mut client = self.clone();
+        client.options.push(option.into());
+        client
+    }
+
+    /// Sends `METHOD PATH [BODY]`, and returns the status and the reply.
+    fn send(&self, line: &str) -> (u16, Value) {
+        let parts = Vec::from_iter(line.splitn(3, ' '));
+        let mut curl = inside(&self.namespace, "curl");
+        curl.args(["-sS", "--noproxy", "*", "-m120", "-w%{http_code}", "-X", parts[0]]).args(&self.options);
+        curl.args(parts.get(2).into_iter().flat_map(|body| ["--json", *body]));
+        let text = run(curl.arg(format!("{}{}", self.server, parts[1])));
+        let (body, status) = text.split_at(text.len() - 3);
+        (status.parse().unwrap(), serde_json::from_str(body).unwrap_or_else(|_| panic!("{line}: {text}")))
+    }
+
+    #[track_caller]
+    fn ok(&self, line: &str) -> Value {
+        let (status, reply) = self.send(line);
+        assert_eq!(status, 200, "{line}: {reply}");
+        reply
+    }
+
+    /// Asserts that the status, the kind and the message, joined by spaces, start with `expected`.
+    #[track_caller]
+    fn refused(&self, line: &str, expected: &str) {
+        let (status, reply) = self.send(line);
+        let [kind, message] = ["kind", "message"].map(|key| reply["error"][key].as_str().unwrap_or_default());
+        assert!(format!("{status} {kind} {message}").starts_with(expected), "{line:.99}: {status} {reply}");
+    }
+}
+
+#[test]
+fn every_route_needs_its_role_and_no_change_names_a_program_or_a_path() {
+    let mut lab = VolumeLab::new();
+    open_port(&mut lab, 1, &[]);
+    open_port(&mut lab, 2, &[add_users]);
+    lab.ok(0, "volume create data --size 4M split-brain=hunter2 shared-secret=hunter2 cram-hmac-alg=sha256");
+    lab.ok(0, "snapshot create data first");
+    let [without_users, anonymous] = [1, 2].map(|side| Client::new(lab.node(side), LOOPBACK));
+    let (viewer, operator) = (anonymous.with(VIEWER), anonymous.with(OPERATOR));
+    let remote = Client::new(lab.node(0), &format!("http://{}:9942", address(2))).with(OPERATOR);
+    for route in http::routes() {
+        let path = route.path.split('/').map(|segment| match segment {
+            "{id}" => "0000000000000001",
+            "{node}" => "alpha",
+            "{snapshot}" => "first",
+            _ if segment.starts_with('{') => "data",
+            _ => segment,
+        });
+        let body = if route.has_body() { " {}" } else { "" };
+        let line = format!("{} {}{body}", route.method, Vec::from_iter(path).join("/"));
+        anonymous.refused(&line, "401 denied");
+        if route.is_change() {
+            without_users.refused(&line, "403 denied only an operator");
+            viewer.refused(&line, "403 denied only an operator");
+            remote.refused(&line, "403 denied a change from another host needs TLS");
+        } else {
+            let (status, reply) = viewer.send(&line);
+            assert!(status == 200 || reply["error"]["kind"] == "not-found", "{line}: {reply}");
+            assert!(!reply.to_string().contains("hunter2"), "{line}: {reply}");
+        }
+    }
+    for line in [
+        r#"POST /v1/volumes {"name":"new","size":4194304,"mount":"DIR"}"#,
+        r#"POST /v1/volumes {"name":"new","size":4194304,"options":{"split-brain":"true"}}"#,
+        r#"PATCH /v1/volumes/data {"options":{"before-resync-target":"true"}}"#,
+        r#"PATCH /v1/volumes/data {"options":{"allow-network-writes":"yes"}}"#,
+        r#"POST /v1/pools {"name":"new","kind":{"directory":{"path":"DIR"}}}"#,
+        r#"POST /v1/pools {"name":"new","kind":{"thin-directory":{"path":"DIR"}}}"#,
+        r#"POST /v1/volumes/data/copies {"node":"charlie","address":"127.0.0.1:1"}"#,
+        r#"PUT /v1/volumes/data/schedules/backup {"every-seconds":3600,"directory":"DIR"}"#,
+    ] {
+        operator.refused(&line.replace("DIR", lab.scratch().join("new").to_str().unwrap()), "403 denied");
+    }
+    operator.refused(r#"PATCH /v1/volumes/data {"options":{"handlers.split-brain":"true"}}"#, "400 invalid");
+    let label = r#"PATCH /v1/volumes/data {"labels":{"a":"b"}}"#;
+    for (header, refusal) in [
+        ("-HOrigin:http://127.0.0.1:9943", "403 denied a page of another site"),
+        ("-HOrigin:null", "403 denied a page of another site"),
+        ("-HSec-Fetch-Site:same-site", "403 denied a page of another site"),
+        ("-HContent-Type:text/plain", "415 invalid"),
+        ("-HHost:elsewhere.example", "421 denied"),
+    ] {
+        operator.with(header).refused(label, refusal);
+    }
+    assert_eq!(operator.with(&format!("-HOrigin:{LOOPBACK}")).ok(label)["changed"], true);
+    assert_eq!(remote.ok("GET /v1/volumes/data/snapshots/first")["name"], "first");
+}
+
+#[test]
+fn volume_is_managed_over_tls_through_a_member_without_a_copy() {
+    let mut lab = VolumeLab::new();
+    open_port(&mut lab, 2, &[add_users, use_tls]);
+    let client = Client::new(lab.node(0), "https://localhost:9942").with(OPERATOR);
+    let client = client.with("--cacert").with(lab.node(2).dir.join("server-cert.pem").to_str().unwrap());
+    let client = client.with("--connect-to").with(&format!("::{}:", address(2)));
+    let version = client.ok("GET /v1/watch")["version"].as_u64().unwrap();
+
+    let keyed = client.with("-HIdempotency-Key:order 1");
+    let body = json!({ "name": "data", "size": 4 << 20, "nodes": ["alpha", "bravo"], "labels": { "app": "db" } });
+    let (status, started) = keyed.send(&format!("POST /v1/volumes?no-wait=true {body}"));
+    assert_eq!(status, if started["operation"]["state"] == "running" { 202 } else { 200 }, "{started}");
+    let operation =
+        client.ok(&format!("GET /v1/operations/{}?wait=true", started["operation"]["id"].as_str().unwrap()));
+    let caller = format!("http:otto@{}", address(0));
+    assert_eq!([&operation["state"], &operation["caller"]], ["succeeded", caller.as_str()]);
+    lab.wait_for_output(1, "timeline -1", &caller);
+    assert_eq!(keyed.ok(&format!("POST /v1/volumes {body}"))["changed"], false);
+    client.refused(&format!("POST /v1/volumes {body}"), "409 exists");
+    let watched = client.ok(&format!("GET /v1/watch?after={version}"));
+    assert!(watched["version"].as_u64() > Some(version) && watched["volumes"][0]["name"] == "data", "{watched}");
+    for (label, count) in [("db", 1), ("web", 0)] {
+        assert_eq!(items(&client.ok(&format!("GET /v1/volumes?labels=app={label}"))["items"]).count(), count);
+    }
+
+    lab.fill("data", 1);
+    client.ok(r#"POST /v1/volumes/data/snapshots {"snapshot":"first"}"#);
+    lab.fill("data", 2);
+    client.ok("POST /v1/volumes/data/snapshots/first/rollback {}");
+    client.ok(r#"POST /v1/volumes/data/grow {"size":8388608}"#);
+    assert_eq!(lab.size_and_fill("data"), (8 << 20, 1));
+    for is_new in [true, false] {
+        assert_eq!(client.ok(r#"PUT /v1/volumes/data/schedules/verify {"every-seconds":86400}"#)["changed"], is_new);
+    }
+
+    for snapshot in items(&client.ok("GET /v1/snapshots")["items"]) {
+        client.ok(&format!("DELETE /v1/volumes/data/snapshots/{}", snapshot["name"].as_str().unwrap()));
+    }
+    client.refused("DELETE /v1/volumes/data?volume-id=0000000000000001", "404 not-found");
+    for exists in [true, false] {
+        assert_eq!(client.ok("DELETE /v1/volumes/data?if-exists=true")["changed"], exists);
+    }
+    client.refused("GET /v1/volumes/data", "404 not-found");
+
+    (0..2).for_each(|side| lab.kill(side));
+    lab.wait_for_output(2, "status", "NO QUORUM");
+    assert_eq!(client.ok("GET /v1/volumes")["is-stale"], true);
+    client.refused(&format!("POST /v1/volumes {body}"), "503 no-quorum");
+}
+
+#[test]
+fn bodies_and_watches_are_limited_and_leave_room_for_other_requests() {
+    let mut lab = VolumeLab::with_nodes(1);
+    open_port(&mut lab, 0, &[add_users]);
+    let client = Client::new(lab.node(0), LOOPBACK).with(OPERATOR);
+    let padded = |bytes: usize| format!("PATCH /v1/volumes/none {{{}}}", " ".repeat(bytes - 2));
+    for header in ["-HExpect:100-continue", "-HTransfer-Encoding:chunked"] {
+        client.with(header).refused(&padded(64 << 10), "404 not-found");
+        client.with(header).refused(&padded((64 << 10) + 1), "413 invalid");
+    }
+    client.with("-HContent-Length:3").refused(&padded(2), "408 invalid");
+
+    // The daemon serves 32 of these, and refuses the last one.
+    let watch = "/v1/watch?after=999999999";
+    let (mut curl, log) = (inside(&client.namespace, "curl"), lab.scratch().join("watches"));
+    curl.args(["-sNZ", "--parallel-immediate", "--noproxy", "*", VIEWER]);
+    let watches = Server(spawn(curl.args(vec![format!("{LOOPBACK}{watch}&wait-seconds=300"); 33]), &log));
+    poll_slowly("a watch is refused", || {
+        let text = fs::read_to_string(&log).unwrap();
+        text.contains("busy").then_some(()).ok_or(text)
+    });
+    let watch = format!("GET {watch}&wait-seconds=0");
+    client.refused(&watch, "429 busy");
+    client.ok("GET /v1/nodes/alpha");
+    client.ok("DELETE /v1/volumes/none?if-exists=true");
+    drop(watches);
+    poll_slowly("a closed connection frees its place", || {
+        let (status, reply) = client.send(&watch);
+        (status == 200).then_some(()).ok_or(reply.to_string())
+    });
+}
+
+#[test]
+fn schemathesis_finds_no_reply_that_contradicts_the_document() {
+    let mut lab = VolumeLab::new();
+    open_port(&mut lab, 2, &[add_users]);
+    for line in [
+        "volume create data --size 4M --copies 3",
+        "snapshot create data first",
+        "schedule create data verify --every 1d",
+    ] {
+        lab.ok(2, line);
+    }
+    let [packages, tools] = ["target/schemathesis", "tests/tools/schemathesis"].map(repo_path);
+    let mut command = inside(&lab.node(2).namespace, "env");
+    command.arg(packages.join("bin/st")).arg("--config-file").arg(tools.join("schemathesis.toml"));
+    command.args(["run", &format!("{LOOPBACK}/v1/openapi.json"), "--auth", OPERATOR.trim_start_matches("-u")]);
+    command.args(["--suppress-health-check=all", "--request-timeout=120", "--no-shrink", "--max-redirects=0"]);
+    match std::env::var_os("SHIMAI_ECOSYSTEM_FULL") {
+        Some(_) => command.args(["--phases=coverage,fuzzing", "--max-examples=50"]),
+        None => command.args(["--phases=fuzzing", "--max-examples=8", "--generation-deterministic"]),
+    };
+    command.env("PYTHONPATH", std::env::join_paths([packages, tools]).unwrap()).current_dir(lab.scratch());
+    let report = run(command.envs([("PYTHONDONTWRITEBYTECODE", "1"), ("no_proxy", "*")]));
+    println!("{report}");
+    assert!(report.contains(&format!("Tested: {}\n", http::routes().len())));
+    assert!(!fs::read_to_string(lab.node(2).log()).unwrap().contains("panicked"));
+    lab.wait_for_members();
+}

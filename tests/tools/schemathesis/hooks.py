@@ -1,0 +1,23 @@
+"""Keeps generated requests short, small and inside the test's cluster. Each value keeps its type."""
+
+import schemathesis
+
+
+@schemathesis.hook
+def before_call(_context: object, case: schemathesis.Case, **_arguments: object) -> None:
+    if case.path == "/v1/watch" and case.query and str(case.query.get("wait-seconds", 0)).isdigit():
+        seconds = int(case.query.get("wait-seconds", 0))
+        case.query["wait-seconds"] = seconds if seconds >= 1 << 32 else 0
+    body = case.body
+    if not isinstance(body, dict):
+        return
+    # Larger sizes fit on no disk, and must be refused.
+    if isinstance(body.get("size"), int) and 1 << 23 < body["size"] < 1 << 50:
+        body["size"] = 1 << 23
+    if isinstance(body.get("vip"), str):
+        body["vip"] = "no-address"
+    # A pool would otherwise name a volume group of this machine.
+    if case.path == "/v1/pools" and isinstance(body.get("kind"), dict):
+        for location in body["kind"].values():
+            if isinstance(location, dict) and isinstance(location.get("group"), str):
+                location["group"] = "shimai_absent"
