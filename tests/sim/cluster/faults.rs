@@ -106,6 +106,8 @@ pub(crate) struct Profile {
     pub(crate) grows: Option<u64>,
     /// True if the replicas have automatic timeouts, and a scenario of `faulty_disks` precedes the random faults.
     pub(crate) has_faulty_disks: bool,
+    /// True if an operator attaches and detaches the volume.
+    pub(crate) has_attachments: bool,
 }
 
 impl Profile {
@@ -132,6 +134,7 @@ impl Profile {
             triggered_faults: 0,
             grows: None,
             has_faulty_disks: false,
+            has_attachments: false,
         }
     }
 
@@ -213,6 +216,16 @@ impl Profile {
         let mut profile = Self::generate(seed);
         profile.faults.push((Fault::Outage, 6 * SECOND));
         Self { duration: (5 + seed % 10) * SECOND, ..profile }
+    }
+
+    /// The volume is attached and detached. A third of the runs have only moves and standby, and another third lose nodes.
+    pub(crate) fn attaching(seed: u64) -> Self {
+        let profile = Self { has_attachments: true, ..Self::generate(seed) };
+        match seed % 3 {
+            0 => Self { duration: SECOND, ..profile.with_faults("Move:300,Standby:4000") },
+            1 => Self { duration: 5 * SECOND, ..profile.with_faults("Isolate:6000,PowerLoss:6000,Move:3000") },
+            _ => profile,
+        }
     }
 
     /// Copies are invalidated while disks fail.

@@ -12,6 +12,7 @@
 //! replica, address, fencing  what a daemon manages
 //! power                      the fencing state machine and its device
 //! replacement                planned replacements of a daemon
+//! attachments                `volume attach` and `volume detach`
 //! outage                     outages without other faults
 //! raft                       the model log
 //! clients                    applications
@@ -23,6 +24,7 @@
 
 mod address;
 mod advice;
+pub(crate) mod attachments;
 mod clients;
 mod distance;
 pub(crate) mod faults;

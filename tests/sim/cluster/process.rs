@@ -417,7 +417,8 @@ impl Process {
                 }
             }
             Action::Demand { node, demand: node_request } => {
-                self.send(sim, host_of(&node), ControlMessage::Event(Event::Demand(node_request)), 0)
+                let delay = if sim.profile.has_attachments { sim.random_delay(3, 2 * SECOND) } else { 0 };
+                self.send(sim, host_of(&node), ControlMessage::Event(Event::Demand(node_request)), delay)
             }
             Action::Decline(declined) => self.send_to_leader(sim, ControlMessage::Event(Event::Declined(declined)), 0),
             Action::Inquire(node) => self.send(sim, host_of(&node), ControlMessage::QueryInFlight, 0),

@@ -1,6 +1,7 @@
 //! Runs cluster simulations from startup through faults to recovery, for one seed or many.
 
-use super::faults::{self, Profile};
+use super::attachments::{ATTACHED, Attachments};
+use super::faults::{self, Fault, Profile};
 use super::simulation::ClusterSimulation;
 use crate::profile::SECOND;
 use crate::runner::{Outcome, catch_panic, cpu_seconds, describe, env_number, run_each};
@@ -32,8 +33,15 @@ pub(super) fn run_fault_phase(sim: &mut ClusterSimulation) {
     }
     super::outage::run(sim);
     faults::begin(sim);
-    sim.run(sim.profile.horizon);
+    let is_fault_free = sim.profile.faults.iter().all(|(fault, _)| matches!(fault, Fault::Move | Fault::Standby));
+    let mut attachments = sim.profile.has_attachments.then(|| Attachments::new(sim.profile.seed, is_fault_free));
+    let horizon = sim.profile.horizon;
+    match &mut attachments {
+        Some(attachments) => attachments.run(sim, horizon),
+        None => sim.run(horizon),
+    }
     faults::repair_all(sim);
+    attachments.iter_mut().for_each(|attachments| attachments.finish(sim));
     run_until_stable(sim, STABLE_TIME);
     sim.are_clients_stopped = true;
     let deadline = sim.now + STABLE_TIME * 2;
@@ -163,6 +171,11 @@ fn invariants_hold_when_daemons_are_replaced() {
 fn invariants_hold_through_network_outages() {
     // These runs are long.
     run_seeds_or(SEEDS.div_ceil(25), "network_outages", Profile::outages, super::outage::SURVIVED);
+}
+
+#[test]
+fn invariants_hold_while_a_pair_is_attached() {
+    run_seeds_or(SEEDS.div_ceil(10), "pair_is_attached", Profile::attaching, ATTACHED);
 }
 
 #[test]

@@ -18,6 +18,7 @@
 //! faults, operator      injected faults and admin commands
 //! lasting               disks and links that stay hung, slow or far away
 //! changes               adding, removing and replacing copies
+//! attachments           `volume attach` and `volume detach`
 //! alone                 promotion without the cluster
 //! ```
 //!
@@ -26,6 +27,7 @@
 
 mod activity_log;
 mod alone;
+mod attachments;
 mod changes;
 mod clients;
 mod daemon;

@@ -186,6 +186,8 @@ pub(crate) struct Profile {
     /// True if a client writes to each extent in turn at the end.
     pub(crate) ends_with_sequential_writer: bool,
     pub(crate) has_handlers: bool,
+    /// True if an operator attaches and detaches the volume.
+    pub(crate) has_attachments: bool,
     pub(crate) has_automatic_timeouts: bool,
     /// The fault that precedes the random ones.
     pub(super) lasting: Option<Lasting>,
@@ -409,6 +411,7 @@ impl Profile {
             log_scale: draw_log_scale(seed),
             ends_with_sequential_writer: false,
             has_automatic_resync: false,
+            has_attachments: false,
             has_handlers: rng.chance(200),
             has_automatic_timeouts: Rng::new(seed).fork(23).coin(),
             lasting: None,

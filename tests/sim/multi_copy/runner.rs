@@ -63,12 +63,18 @@ fn run_phases(sim: &mut Simulation) {
         sim.begin_addition(None);
     }
     sim.begin_faults();
-    sim.run(sim.profile.horizon);
+    let mut attachments = super::attachments::of(&sim.profile);
+    let horizon = sim.profile.horizon;
+    match &mut attachments {
+        Some(attachments) => attachments.run(sim, horizon),
+        None => sim.run(horizon),
+    }
     // The recovery from one fault may trigger the next.
     while sim.failure.is_none() && sim.now < sim.faults.busy_until + POLL_INTERVAL {
         sim.run(POLL_INTERVAL);
     }
     sim.end_faults();
+    attachments.iter_mut().for_each(|attachments| attachments.finish(sim));
     run_until_serving(sim);
     sim.clients.are_stopped = true;
     run_until(sim, |sim| sim.recovery_blocker().or_else(|| sim.unfinished_work()).or_else(|| sim.unretired_extents()));
@@ -209,6 +215,13 @@ fn invariants_hold_with_two_voters() {
 fn service_resumes_while_a_disk_or_link_stays_faulty() {
     let seeds = env_number("SHIMAI_COPIES_SEEDS").unwrap_or(SEEDS).div_ceil(10);
     run_so_many_seeds("stays_faulty", super::lasting::any_lasting_fault, seeds, &[("lasting faults", 1000)]);
+}
+
+#[test]
+fn invariants_hold_while_a_multi_copy_volume_is_attached() {
+    let seeds = env_number("SHIMAI_COPIES_SEEDS").unwrap_or(SEEDS).div_ceil(5);
+    let coverage = [(crate::cluster::attachments::ATTACHED, 1000)];
+    run_so_many_seeds("volume_is_attached", super::attachments::attaching, seeds, &coverage);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests of the catalog's transactions and operations, on a cluster state without daemons.
 
 mod absent_hosts;
+mod attachments;
 mod copies;
 mod damaged_copies;
 mod exports;
