@@ -56,6 +56,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("shimai volume add-copy data charlie", "Add a copy on the node charlie"),
     ("shimai volume add-copy data far --async", "Add an asynchronous copy at another site"),
     ("shimai volume replace-copy data bravo delta", "Move the copy of the node bravo to the node delta"),
+    ("shimai volume export data --client vm1", "Give the volume to a virtual machine over NBD with TLS"),
+    ("shimai volume unexport data --client vm1", "Disconnect that client, and keep it out"),
     ("shimai volume remove-copy data charlie", "Remove the copy of the node charlie"),
     ("shimai volume move-site data far", "Serve the volume from the site of the node far"),
     ("shimai snapshot create data before-upgrade", "Take a snapshot"),

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::api::view::{
-    CopyView, OperationState, OperationView, PoolView, ScheduleView, SnapshotView, StorageView, VolumeState, VolumeView,
+    CopyView, ExportView, OperationState, OperationView, PoolView, ScheduleView, SnapshotView, StorageView,
+    VolumeState, VolumeView,
 };
 use crate::api::{ApiError, ErrorKind, Id, build};
 use crate::cluster::catalog::{
@@ -121,7 +122,8 @@ pub(crate) fn volume_view(state: &ClusterState, name: &str, volume: &Volume) -> 
         pool: volume.pool.clone(),
         state: volume_state(volume, (primary.is_some(), moving_to.is_some()), &copies, &diskless_hosts),
         primary: primary.map(str::to_owned),
-        export: catalog::contents_id(state, volume).map(|id| format!("{name}/id={id:016x}")),
+        export: export_name(state, name, volume),
+        exports: export_views(state, name, volume),
         copies,
         diskless_hosts,
         minimum: sites.map(|(set, serving)| set.minimum(serving)),
@@ -133,6 +135,31 @@ pub(crate) fn volume_view(state: &ClusterState, name: &str, volume: &Volume) -> 
         schedules: volume.schedules.iter().map(|(job, schedule)| schedule_view(name, *job, schedule)).collect(),
         problem: volume.failure.as_ref().map(|failure| failure.reason.clone()),
     })
+}
+
+fn export_name(state: &ClusterState, name: &str, volume: &Volume) -> Option<String> {
+    catalog::contents_id(state, volume).map(|id| format!("{name}/id={id:016x}"))
+}
+
+fn export_views(state: &ClusterState, name: &str, volume: &Volume) -> Vec<ExportView> {
+    let node_address = || {
+        let node = catalog::holder(state, name).or(volume.copies.keys().next().map(String::as_str))?;
+        Some(state.members.get(node)?.addresses.first()?.ip().to_string())
+    };
+    let views = volume.exports.iter().map(|(client, export)| {
+        let address = export.address.clone().or_else(|| volume.virtual_ip().map(|ip| ip.to_string()));
+        build!(ExportView {
+            client: client.clone(),
+            fingerprint: export.fingerprint.clone(),
+            is_read_only: export.is_read_only,
+            is_shared: export.is_shared,
+            follows_primary: address.is_some(),
+            address: address.or_else(node_address).unwrap_or_default(),
+            port: export.port,
+            name: export_name(state, name, volume).unwrap_or_else(|| name.to_owned()),
+        })
+    });
+    views.collect()
 }
 
 fn volume_state(

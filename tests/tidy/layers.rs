@@ -63,6 +63,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "manager::agents::KernelDevice",
             "manager::agents::check_devices_outlive_daemon",
             "manager::agents::local_devices",
+            "manager::export_tls::ClientCredentials",
             "watch",
         ],
     ),

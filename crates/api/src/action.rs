@@ -29,6 +29,10 @@ pub enum Action {
     GrowVolume(GrowVolume),
     /// The command `volume delete`.
     DeleteVolume(DeleteVolume),
+    /// The command `volume export`.
+    ExportVolume(ExportVolume),
+    /// The command `volume unexport`.
+    UnexportVolume(UnexportVolume),
     /// The command `volume adopt`.
     AdoptVolume(AdoptVolume),
     /// The command `volume replace-disk`.
@@ -85,6 +89,8 @@ impl Action {
             Self::SetVolume(it) => ("volume set", Some(&it.volume), None),
             Self::GrowVolume(it) => ("volume grow", Some(&it.volume), None),
             Self::DeleteVolume(it) => ("volume delete", Some(&it.volume), None),
+            Self::ExportVolume(it) => ("volume export", Some(&it.volume), Some(&it.client)),
+            Self::UnexportVolume(it) => ("volume unexport", Some(&it.volume), it.client.as_deref()),
             Self::AdoptVolume(it) => ("volume adopt", Some(&it.volume), None),
             Self::ReplaceDisk(it) => ("volume replace-disk", Some(&it.volume), Some(&it.node)),
             Self::AddCopy(it) if it.replaces.is_some() => ("volume replace-copy", Some(&it.volume), Some(&it.node)),
@@ -218,6 +224,44 @@ pub struct DeleteVolume {
     /// Continue although the volume is in use.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+}
+
+/// Lets one client open a volume over NBD with TLS, or changes its access.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ExportVolume {
+    /// The volume's name.
+    pub volume: String,
+    /// The client's name.
+    pub client: String,
+    /// The client's certificate as PEM, from any issuer. The default is that of the client's existing exports.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<String>,
+    /// Let the client only read.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
+    /// Let several connections write at once.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub shared: bool,
+    /// An IP address or DNS name that leads to the Primary. The default is the previous one. Empty means the virtual IP.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    /// The TCP port. The default is the previous one, or 10808.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+}
+
+/// Removes an export, and disconnects its client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct UnexportVolume {
+    /// The volume's name.
+    pub volume: String,
+    /// The client's name. The default is all clients.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client: Option<String>,
 }
 
 /// Takes over a resource of the `.res` files.

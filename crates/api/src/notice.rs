@@ -81,6 +81,14 @@ pub enum Note {
     RemovalSlow { node: String },
     #[error("{node} is offline, and deletes its disks when it returns")]
     RemovalDeferred { node: String },
+    #[error("exported {volume} to {client} as its only writer")]
+    Exported { volume: String, client: String },
+    #[error("exported {volume} to {client} for shared writing")]
+    ExportedShared { volume: String, client: String },
+    #[error("exported {volume} to {client} for reading")]
+    ExportedReadOnly { volume: String, client: String },
+    #[error("removed the export of {volume} to {client}")]
+    Unexported { volume: String, client: String },
     #[error("adopted {volume} on {}", .nodes.join(", "))]
     Adopted { volume: String, nodes: Vec<String> },
     #[error("the definition of {volume} in the .res files no longer has any effect, and you can remove it")]
@@ -147,6 +155,14 @@ pub enum Warning {
         "WARNING: the copy on {node} is not in sync; check that TCP port {port} is open between the nodes, and run `shimai why {volume}` there"
     )]
     CopyNotInSync { node: String, port: u16, volume: String },
+    #[error(
+        "WARNING: {volume} has no virtual IP, so this address stops working at the next move or failover; run `shimai volume set {volume} --vip ADDRESS` and repeat this command, or add --address"
+    )]
+    ExportDoesNotFailOver { volume: String },
+    #[error("WARNING: {problem}")]
+    ExportPortClosed { problem: String },
+    #[error("WARNING: {volume} still has {count} connections that can write; stop all but one of them")]
+    SeveralWriters { volume: String, count: usize },
     #[error("WARNING: {description}")]
     PoolHazard { description: String, hazard: String },
     #[error(

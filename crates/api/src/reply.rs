@@ -56,6 +56,12 @@ pub struct Change {
     /// The schedule that was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<ScheduleView>,
+    /// The export that was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub export: Option<crate::view::ExportView>,
+    /// With an export: the certificate by which its client verifies the server, as PEM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub authority: Option<String>,
     /// The pool that was asked for, on each of its nodes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolView>,

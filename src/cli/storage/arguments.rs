@@ -135,6 +135,21 @@ pub enum VolumeArguments {
         #[command(flatten)]
         flags: VolumeFlags,
     },
+    /// Let one client, such as a virtual machine, open a volume over NBD with TLS
+    Export(super::export::ExportArguments),
+    /// Remove an export, and disconnect its client
+    Unexport {
+        /// Name of the volume
+        name: String,
+        /// Name of the client; by default all clients
+        #[arg(long, value_name = "NAME")]
+        client: Option<String>,
+        /// Succeed without a change if it does not exist
+        #[arg(long)]
+        if_exists: bool,
+        #[command(flatten)]
+        flags: VolumeFlags,
+    },
     /// Delete a volume with its data and snapshots
     #[command(arg = crate::cli::added_options::force_despite_users())]
     Delete {

@@ -69,6 +69,10 @@ impl ChangeFlags {
 }
 
 impl VolumeFlags {
+    pub(super) const fn format(&self) -> Format {
+        self.change.format
+    }
+
     pub(super) fn invoke(self, action: Action) -> Invocation {
         self.change.invoke(action).with(|options| options.volume_id = self.volume_id)
     }

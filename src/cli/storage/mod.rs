@@ -1,6 +1,7 @@
 //! The commands `volume`, `snapshot`, `pool`, `schedule` and `operation`. Each becomes one request of the API.
 
 mod arguments;
+mod export;
 mod flags;
 mod output;
 mod released;
@@ -38,6 +39,9 @@ pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> u8 {
         let command = StorageCommand::ResyncSnapshot { volume: name.clone(), has_finished: event == "end" };
         let sent = released::send(&common.socket(), &command, common.deadline(true), &mut drop);
         return sent.map_or_else(|error| output::print_error(&error, Format { json: false }), |_| 0);
+    }
+    if let StorageArguments::Volume(VolumeArguments::Export(arguments)) = command {
+        return export::perform(common, arguments.clone());
     }
     let invocation = request::invocation(command.clone(), common.added.force);
     match confirm(common, command) {

@@ -5,7 +5,8 @@ use unicode_width::UnicodeWidthStr;
 
 use super::arguments::Format;
 use crate::api::view::{
-    CopyView, List, OperationView, PoolKind, PoolView, ScheduleView, SnapshotView, UserKind, UserView, VolumeView,
+    CopyView, ExportView, List, OperationView, PoolKind, PoolView, ScheduleView, SnapshotView, UserKind, UserView,
+    VolumeView,
 };
 use crate::api::{ApiError, OperationQuery, Reply, Request};
 use crate::cli::language::translated;
@@ -62,7 +63,7 @@ fn print<T: Serialize + ?Sized>(value: &T, as_text: fn(&T) -> String, format: Fo
     if format.json { print_json(value) } else { emit!("{}", as_text(value)) }
 }
 
-fn print_json<T: Serialize + ?Sized>(value: &T) {
+pub(super) fn print_json<T: Serialize + ?Sized>(value: &T) {
     emit!("{}", serde_json::to_string_pretty(value).expect("all keys are text"));
 }
 
@@ -128,6 +129,7 @@ fn volume(volume: &VolumeView) -> String {
     let mut rows =
         vec![("size", format_size(volume.size)), ("pool", volume.pool.clone()), ("state", volume.state.to_string())];
     rows.extend(optional.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))));
+    rows.extend(volume.network_uris.iter().map(|uri| ("network-uri", uri.clone())));
     rows.extend(volume.id.map(|id| ("id", id.to_string())));
     rows.extend(volume.labels.iter().map(|(name, value)| ("label", format!("{name}={value}"))));
     rows.extend(volume.minimum.map(|minimum| ("minimum", minimum.to_string())));
@@ -136,10 +138,23 @@ fn volume(volume: &VolumeView) -> String {
         table(["volume", &volume.name], rows.into_iter().map(|(name, value)| [name.to_owned(), value])),
         hosts(volume),
     ];
+    sections.extend((!volume.exports.is_empty()).then(|| exports(&volume.exports)));
     sections.extend(volume.users.as_deref().filter(|all| !all.is_empty()).map(users));
     sections.extend((!volume.snapshots.is_empty()).then(|| snapshots(&volume.snapshots)));
     sections.extend((!volume.schedules.is_empty()).then(|| schedules(&volume.schedules)));
     sections.join("\n\n")
+}
+
+fn exports(exports: &[ExportView]) -> String {
+    let row = |export: &ExportView| {
+        let access = match (export.is_read_only, export.is_shared) {
+            (true, _) => "read-only",
+            (false, true) => "shared",
+            (false, false) => "exclusive",
+        };
+        [export.client.clone(), access.to_owned(), export.uri()]
+    };
+    table(["CLIENT", "ACCESS", "URI"], exports.iter().map(row))
 }
 
 fn users(users: &[UserView]) -> String {

@@ -48,6 +48,10 @@ fn volume(command: VolumeArguments, force: bool) -> Invocation {
         V::Delete { name, keep_disks, if_exists, flags, .. } => {
             flags.invoke(act!(DeleteVolume { volume: name, keep_disks, force })).if_exists(if_exists)
         }
+        V::Export(_) => unreachable!("this command builds its request from the client's credentials"),
+        V::Unexport { name, client, if_exists, flags } => {
+            flags.invoke(act!(UnexportVolume { volume: name, client })).if_exists(if_exists)
+        }
         V::Adopt { name, pool, if_not_exists, flags } => {
             flags.invoke(act!(AdoptVolume { volume: name, pool })).if_not_exists(if_not_exists)
         }

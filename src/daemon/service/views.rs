@@ -160,6 +160,7 @@ async fn with_status(manager: Arc<Manager>, mut volume: VolumeView) -> VolumeVie
     for copy in volume.copies.iter().chain(&volume.diskless_hosts).filter(|copy| copy.is_online) {
         let Ok(status) = probe(&manager, &copy.node, &volume.name).await else { continue };
         if status.is_serving {
+            volume.network_uris = status.uris.iter().filter(|uri| !uri.starts_with("nbd+unix:")).cloned().collect();
             volume.uri = status.uris.into_iter().next();
         }
         if let Some(problem) = status.problem.or(status.transfer_problem) {

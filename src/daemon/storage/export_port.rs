@@ -31,7 +31,7 @@ use crate::manager::{Manager, export_tls};
 pub(in crate::daemon) const TOPIC: &str = "export-state";
 
 /// How long that call waits.
-pub(in crate::daemon) const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(in crate::daemon) const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The pause before a port that could not be opened is tried again.

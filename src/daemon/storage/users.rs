@@ -176,6 +176,33 @@ pub(in crate::daemon) async fn check(
     }
 }
 
+/// Refuses the first writable export of a volume while a block device, or a client without an export, has it open.
+pub(in crate::daemon) async fn check_only_export_clients(
+    node: &Arc<Node>,
+    name: &str,
+    volume: &catalog::Volume,
+) -> Result<(), CatalogError> {
+    let deadline = Instant::now() + DISCONNECT_TIMEOUT;
+    loop {
+        let is_last = Instant::now() >= deadline;
+        let mut users = find(node, name).await;
+        users.retain(|user| match user.kind {
+            UserKind::Client => {
+                user.description.rsplit_once('@').is_none_or(|(client, _)| !volume.exports.contains_key(client))
+            }
+            kind => kind == UserKind::Device,
+        });
+        if users.is_empty() {
+            return Ok(());
+        }
+        if is_last {
+            let clauses = [clauses(name, &users).join("; "), "stop these users first, or add --read-only".to_owned()];
+            return Err(CatalogError::of(ErrorKind::InUse, clauses.join("; ")));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 fn judge(name: &str, mut users: Vec<UserView>, action: Action, is_forced: bool) -> Result<Vec<Warning>, CatalogError> {
     // A rollback restarts the services that need the volume, whose processes cannot be distinguished from others on their node.
     let is_service = |it: &&UserView| it.kind == UserKind::Resource && it.description != catalog::mount_service(name);

@@ -58,6 +58,11 @@ fn volumes() -> Vec<Route> {
             .options(&["if-not-exists", "snapshot-id"]),
         change("PATCH", "/v1/volumes/{volume}", A::SetVolume).optional(&["options", "labels"]),
         change("DELETE", "/v1/volumes/{volume}", A::DeleteVolume).optional(&["keep-disks", "force"]),
+        change("PUT", "/v1/volumes/{volume}/exports/{client}", A::ExportVolume)
+            .optional(&["certificate", "read-only", "shared", "address"])
+            // The nodes would take this port from another service.
+            .local(&["port"]),
+        change("DELETE", "/v1/volumes/{volume}/exports/{client}", A::UnexportVolume),
         change("POST", "/v1/volumes/{volume}/grow", A::GrowVolume).required(&["size"]),
         change("POST", "/v1/volumes/{volume}/adopt", A::AdoptVolume).optional(&["pool"]).options(&["if-not-exists"]),
         change("POST", "/v1/volumes/{volume}/convert", A::ConvertVolume).required(&["multi-copy"]),

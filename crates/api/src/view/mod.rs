@@ -1,6 +1,7 @@
 //! The objects of a cluster as callers see them. Sizes are in bytes, and times in seconds since 1970.
 
 mod cluster;
+mod export;
 mod pool;
 mod volume;
 
@@ -8,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::cluster::{HealthProblem, HealthStatus, HealthView, MemberView, OperationState, OperationView};
+pub use self::export::ExportView;
 pub use self::pool::{PoolKind, PoolUsage, PoolView};
 pub use self::volume::{CopyView, Job, ScheduleView, SnapshotView, UserKind, UserView, VolumeState, VolumeView};
 

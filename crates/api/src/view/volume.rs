@@ -33,6 +33,12 @@ pub struct VolumeView {
     pub primary: Option<String>,
     /// The NBD URI on the Primary.
     pub uri: Option<String>,
+    /// The URIs on the NBD ports of the Primary's daemon options, with the virtual IP where that reaches them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub network_uris: Vec<String>,
+    /// The clients that may open the volume over the network.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub exports: Vec<super::ExportView>,
     /// The export name that is valid only until the contents are replaced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub export: Option<String>,

@@ -75,9 +75,13 @@ pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Re
 /// Removes the export to `client`, or all exports, and forgets that these clients may reconnect. Returns their names.
 ///
 /// # Errors
-/// The volume does not exist.
+/// The volume or the export to `client` does not exist.
 pub fn unexport_volume(edit: &mut Edit<'_>, name: &str, client: Option<&str>) -> Result<Vec<String>, CatalogError> {
     let volume = edit.volume(name)?;
+    if let Some(client) = client.filter(|client| !volume.exports.contains_key(*client)) {
+        let message = format!("{name} has no export to {client:?}");
+        return Err(CatalogError::of(ErrorKind::NotFound, message).next(format!("volume show {name}")));
+    }
     let is_selected = |candidate: &&String| client.is_none_or(|client| client == candidate.as_str());
     let removed: Vec<String> = volume.exports.keys().filter(is_selected).cloned().collect();
     volume.exports.retain(|client, _| !removed.contains(client));

@@ -4,13 +4,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::api::{Action, ApiError, Change, ChangeOptions, Id, Note, Warning};
+use crate::api::{Action, ApiError, Change, ChangeOptions, ErrorKind, Id, Note, Warning};
 use crate::cluster::catalog::{CatalogError, Edit, Goal, Submission};
 use crate::cluster::state::ClusterState;
 use crate::daemon::host::membership;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::node::Node;
-use crate::manager::Manager;
+use crate::manager::{Manager, export_tls};
 use crate::watch::storage_view::{self, api_error, operation_view, volume_view};
 
 /// What every handler of a change gets.
@@ -129,6 +129,10 @@ impl Context {
             change.operation = record.and_then(|id| state.catalog().request(id)).map(|it| operation_view(&state, it));
             add_views(&mut change, &state, action);
         }
+        if change.export.is_some() {
+            let authority = export_tls::read_authority_certificate(&membership::directory(&self.node));
+            change.authority = Some(authority.map_err(|error| ApiError::new(ErrorKind::Failed, error.to_string()))?);
+        }
         Ok(change)
     }
 }
@@ -148,6 +152,7 @@ fn add_views(change: &mut Change, state: &ClusterState, action: &Action) {
         Action::CreateSnapshot(own) => {
             change.snapshot = volume.snapshots.iter().find(|it| it.name == own.snapshot).cloned()
         }
+        Action::ExportVolume(own) => change.export = volume.exports.iter().find(|it| it.client == own.client).cloned(),
         Action::SetSchedule(own) => change.schedule = volume.schedules.iter().find(|it| it.job == own.job).cloned(),
         _ => {}
     }

@@ -12,6 +12,7 @@
 mod context;
 mod copies;
 mod evacuation;
+mod export;
 mod pool;
 mod repetition;
 mod schedule;
@@ -62,6 +63,8 @@ async fn dispatch(context: &Arc<Context>, state: Arc<ClusterState>, action: &Act
     match action {
         Action::CreatePool(request) => to_the_end(pool::create(Arc::clone(context), request.clone())).await,
         Action::DeletePool(request) => to_the_end(pool::delete(Arc::clone(context), request.name.clone())).await,
+        Action::ExportVolume(request) => export::export(context, &state, request).await,
+        Action::UnexportVolume(request) => export::unexport(context, request).await,
         Action::CreateSnapshot(request) => snapshot::create(context, request).await,
         Action::DeleteSnapshot(request) => snapshot::delete(context, request).await,
         Action::SetSchedule(request) => schedule::set(context, &state, request).await,

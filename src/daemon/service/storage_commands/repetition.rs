@@ -104,7 +104,12 @@ fn deletes(action: &Action) -> bool {
     use Action as A;
     matches!(
         action,
-        A::DeletePool(_) | A::DeleteVolume(_) | A::DeleteSnapshot(_) | A::DeleteSchedule(_) | A::RemoveCopy(_)
+        A::DeletePool(_)
+            | A::UnexportVolume(_)
+            | A::DeleteVolume(_)
+            | A::DeleteSnapshot(_)
+            | A::DeleteSchedule(_)
+            | A::RemoveCopy(_)
     )
 }
 

@@ -1,0 +1,100 @@
+//! `volume export`: creates the client's credentials, sends its certificate to the cluster, and prints how the client connects.
+//!
+//! Invariant: the client's key is durable before the request is sent, and never reaches the daemon.
+
+mod credentials;
+mod instructions;
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueHint};
+use serde::Serialize;
+
+use self::credentials::Credentials;
+use self::instructions::Instructions;
+use super::flags::VolumeFlags;
+use super::{call, fetch_view, output};
+use crate::api::action::ExportVolume;
+use crate::api::{Action, ApiError, Change, ErrorKind, Reply, build};
+use crate::cli::arguments::Common;
+use crate::cluster::catalog::check_name;
+use crate::watch::storage_view::api_error;
+
+// The arguments of `volume export`. clap would show a doc comment as the help of the command.
+#[derive(Clone, Debug, Args)]
+pub struct ExportArguments {
+    /// Name of the volume
+    name: String,
+    /// Name of the client; one client uses the same credentials for all its volumes
+    #[arg(long, value_name = "NAME")]
+    client: String,
+    /// The directory with the client's credentials, which are created for a new client; by default ./CLIENT
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    credentials: Option<PathBuf>,
+    /// Let the client only read
+    #[arg(long)]
+    read_only: bool,
+    /// Let several connections write at once, as a live migration needs
+    #[arg(long, conflicts_with = "read_only")]
+    shared: bool,
+    /// An IP address or DNS name that leads to the Primary; by default the volume's virtual IP
+    #[arg(long, value_name = "HOST")]
+    address: Option<String>,
+    /// The TCP port; by default 10808
+    #[arg(long)]
+    port: Option<u16>,
+    #[command(flatten)]
+    flags: VolumeFlags,
+}
+
+/// What the command prints.
+#[derive(Serialize)]
+struct Output {
+    #[serde(flatten)]
+    change: Box<Change>,
+    #[serde(flatten)]
+    instructions: Instructions,
+    #[serde(skip)]
+    credentials_note: String,
+}
+
+/// Runs the command and returns its exit code.
+pub(super) fn perform(common: &Common, arguments: ExportArguments) -> u8 {
+    let format = arguments.flags.format();
+    match export(common, arguments) {
+        Err(error) => return output::print_error(&error, format),
+        Ok(output) if format.json => output::print_json(&output),
+        Ok(Output { change, instructions, credentials_note }) => {
+            change.lines().chain([credentials_note.as_str()]).for_each(|line| tell!("{line}"));
+            emit!("\n{instructions}");
+        }
+    }
+    0
+}
+
+fn export(common: &Common, arguments: ExportArguments) -> Result<Output, ApiError> {
+    let ExportArguments { name, client, credentials, read_only, shared, address, port, flags } = arguments;
+    check_name("client", &client).map_err(api_error)?;
+    let volumes = fetch_view(&common.socket(), common.deadline(false))?.volumes;
+    let is_known = volumes.iter().flat_map(|volume| &volume.exports).any(|export| export.client == client);
+    let credentials = Credentials::open(&credentials.unwrap_or_else(|| client.clone().into()), &client, !is_known)?;
+    let (credentials_note, certificate) = (credentials.note(&client), credentials.certificate());
+    let action = build!(ExportVolume { volume: name.clone(), client, certificate, read_only, shared, address, port });
+    let request = flags.invoke(Action::ExportVolume(action)).request;
+    let reply = call(&common.socket(), &request, common.deadline(true), &mut drop).inspect_err(|error| {
+        use ErrorKind::{Busy, Conflict, InUse, Invalid, NotFound, Refused, Unsupported};
+        // After any other error the export may exist.
+        if [Busy, Conflict, InUse, Invalid, NotFound, Refused, Unsupported].contains(&error.kind)
+            && error.operation.is_none()
+        {
+            credentials.remove_if_new();
+        }
+    })?;
+    let missing =
+        || ApiError::new(ErrorKind::Conflict, format!("the export of {name} has been removed in the meantime"));
+    let Reply::Change(change) = reply else { return Err(missing()) };
+    let (export, authority) = change.export.as_ref().zip(change.authority.as_ref()).ok_or_else(missing)?;
+    credentials.trust(authority)?;
+    let instructions = Instructions::new(&name, export, &credentials.directory().to_string_lossy());
+    Ok(Output { change, instructions, credentials_note })
+}

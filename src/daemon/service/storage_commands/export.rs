@@ -1,0 +1,112 @@
+//! The commands `volume export` and `volume unexport`. Both return when the Primary has applied the change.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::server::ParsedCertificate;
+use tokio::time::{Instant, sleep};
+
+use super::context::Context;
+use crate::api::action::{ExportVolume, UnexportVolume};
+use crate::api::{ErrorKind, Note, Warning, build};
+use crate::cluster::catalog::{self, CatalogError, Edit, Goal, NewExport};
+use crate::cluster::state::ClusterState;
+use crate::cluster::status::Timestamp;
+use crate::daemon::host::member_calls;
+use crate::daemon::storage::export_port::{self, APPLY_TIMEOUT, ExportState};
+use crate::daemon::storage::users;
+use crate::engine::fingerprint;
+use crate::manager::Manager;
+
+/// How long a command waits for the Primary. It is several leases, so a Primary that is offline by then has stopped serving.
+const PRIMARY_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+pub(super) async fn export(
+    context: &Context,
+    state: &ClusterState,
+    request: &ExportVolume,
+) -> Result<(), CatalogError> {
+    let ExportVolume { volume: name, client, certificate, read_only, shared, address, port, .. } = request.clone();
+    let fingerprint = certificate.as_deref().map(fingerprint_of).transpose()?;
+    let new = build!(NewExport { client, fingerprint, is_read_only: read_only, is_shared: shared, address, port });
+    // A writer that the catalog knows is a better explanation than its connections.
+    catalog::export_volume(&mut Edit::new(state, Timestamp::default(), 0), &name, &new)?;
+    let before = state.catalog().volume(&name)?;
+    if !read_only && !before.allows_network_writes && before.writable_exports().next().is_none() {
+        users::check_only_export_clients(&context.node, &name, before).await?;
+    }
+    context.note(match context.commit(Goal::Saved, |edit| catalog::export_volume(edit, &name, &new)).await? {
+        true if read_only => Note::ExportedReadOnly { volume: name.clone(), client: new.client.clone() },
+        true if shared => Note::ExportedShared { volume: name.clone(), client: new.client.clone() },
+        true => Note::Exported { volume: name.clone(), client: new.client.clone() },
+        false => Note::Unchanged,
+    });
+    let manager = context.manager().await?;
+    let state = until_applied(context, &manager, &name).await?;
+    let volume = state.catalog().volume(&name)?;
+    for (host, _) in volume.hosts().filter(|(host, _)| !context.options.no_wait && catalog::is_online(&state, host)) {
+        let ExportState { problem, writers, .. } = ask(&manager, host, &name, state.catalog().version).await;
+        problem.into_iter().for_each(|problem| context.warn(Warning::ExportPortClosed { problem }));
+        if writers > 1 && !shared && !read_only {
+            context.warn(Warning::SeveralWriters { volume: name.clone(), count: writers });
+        }
+    }
+    let has_address = volume.exports.get(&new.client).is_some_and(|export| export.address.is_some());
+    if !has_address && volume.vip.is_none() && volume.hosts().count() > 1 {
+        context.warn(Warning::ExportDoesNotFailOver { volume: name });
+    }
+    Ok(())
+}
+
+pub(super) async fn unexport(context: &Context, request: &UnexportVolume) -> Result<(), CatalogError> {
+    let (name, client) = (&request.volume, request.client.as_deref());
+    let removed = context.commit(Goal::Saved, |edit| catalog::unexport_volume(edit, name, client)).await;
+    // The export may be missing because an earlier command has removed it, and has given up waiting.
+    if removed.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::NotFound) {
+        until_applied(context, &*context.manager().await?, name).await?;
+    }
+    removed?.into_iter().for_each(|client| context.note(Note::Unexported { volume: name.clone(), client }));
+    if !context.has_changed() {
+        context.note(Note::Unchanged);
+    }
+    Ok(())
+}
+
+fn fingerprint_of(pem: &str) -> Result<String, CatalogError> {
+    let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok();
+    let valid = certificate.filter(|certificate| ParsedCertificate::try_from(certificate).is_ok());
+    valid.as_ref().map(fingerprint).ok_or_else(|| {
+        CatalogError::usage("the client's certificate is not an X.509 version 3 certificate in PEM format")
+    })
+}
+
+/// Waits until the volume's Primary has no connection that the current exports forbid. A later Primary never had one.
+async fn until_applied(context: &Context, manager: &Manager, name: &str) -> Result<Arc<ClusterState>, CatalogError> {
+    let (committed, deadline) = (manager.consensus().latest(), Instant::now() + PRIMARY_TIMEOUT);
+    let Some(node) = catalog::holder(&committed, name).filter(|_| !context.options.no_wait) else {
+        return Ok(committed);
+    };
+    loop {
+        let is_applied = ask(manager, node, name, committed.catalog().version).await.is_applied;
+        let (state, is_late) = (manager.consensus().latest(), Instant::now() >= deadline);
+        if is_applied || catalog::holder(&state, name) != Some(node) || is_late && !catalog::is_online(&state, node) {
+            return Ok(state);
+        }
+        if is_late {
+            let message = format!(
+                "the exports of {name} are saved, but {node} has not confirmed them, so requests that a client has already sent may \
+                 still be written"
+            );
+            return Err(CatalogError::of(ErrorKind::Unfinished, message).next(format!("why {name}")));
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+/// A host that does not reply counts as not having applied the change.
+async fn ask(manager: &Manager, host: &str, name: &str, version: u64) -> ExportState {
+    member_calls::ask(manager, host, export_port::TOPIC, &(name, version), 2 * APPLY_TIMEOUT).await.unwrap_or_default()
+}
