@@ -29,6 +29,7 @@ mod daemon_replacement;
 mod doc_cluster;
 mod drills;
 mod ecosystem;
+mod exports;
 mod failed_disks;
 mod failover;
 mod faulty_links;

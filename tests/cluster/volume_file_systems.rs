@@ -83,7 +83,7 @@ impl Machines {
         self.wait(side, "! pgrep -r R,S,D -x shimaid");
         self.sh(
             side,
-            &format!("SHIMAI_CRASH_POINT=trace setsid shimaid --state-dir {dir}/state >>{dir}/shimaid.log 2>&1 &"),
+            &format!("SHIMAI_CRASH_POINT=trace setsid shimaid --nbd-listen 0.0.0.0:10809 --state-dir {dir}/state >>{dir}/shimaid.log 2>&1 &"),
         );
         self.wait_for_members();
     }

@@ -11,6 +11,9 @@ use std::time::Duration;
 /// The Debian package of each program that the tests use.
 const PACKAGES: &[(&str, &str)] = &[
     ("ip", "iproute2"),
+    ("ss", "iproute2"),
+    ("nbdsh", "python3-libnbd"),
+    ("debugfs", "e2fsprogs"),
     ("tc", "iproute2"),
     ("ping", "iputils-ping"),
     ("faketime", "faketime"),

@@ -242,7 +242,7 @@ pub(crate) const FULL: &[Step] = &[
         crate::run::with_defaults(&mut command, &[("SHIMAI_DEVICE_KILLS", "20")]);
         run(&mut command)
     }),
-    function("workloads", "LVM pools; NFS, iSCSI, OCFS2 and GFS2 through a node failure; emulated kernels", || {
+    function("workloads", "LVM pools; NFS, iSCSI, OCFS2, GFS2, QEMU through a node failure; emulated kernels", || {
         packages::install_for(|step| step == "cluster")?;
         run(Command::new("tests/tools/workloads/fetch").arg("target/workloads"))?;
         run(&mut cargo_release(&["--test", "cluster", "ecosystem::workloads::", "--", "--test-threads=1"]))

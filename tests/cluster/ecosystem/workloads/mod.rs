@@ -1,5 +1,5 @@
 //! NFS, iSCSI, OCFS2 and GFS2 on shimai volumes, set up with the commands of `docs/guide/shared-storage.md`, and
-//! pools on LVM.
+//! pools on LVM, and a virtual machine on exports.
 //!
 //! They need Debian's kernel and minutes of emulation, so only `cargo xtask full workloads` runs them.
 //! `SHIMAI_WORKLOADS_PACKAGE` names a Debian package of shimai to test in place of this build.
@@ -11,6 +11,7 @@ mod lvm;
 mod nfs;
 mod ocfs2;
 mod pair;
+mod virtual_machine;
 mod writer;
 
 use super::repo_path;
