@@ -61,7 +61,7 @@ impl PoolWarnings {
             (limit, self.waited_at) = (POOL_TIMEOUT, Some(Instant::now()));
         }
         if let Ok(view) = timeout(limit, storage_status::local_view(node)).await {
-            self.known = view.pool_warnings();
+            self.known = crate::watch::storage_view::pool_warnings(&view.pools);
         }
         self.known.clone()
     }
