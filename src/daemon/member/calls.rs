@@ -120,7 +120,7 @@ fn dispatch(
             )
         }),
         R::VolumeAdopt(name) => {
-            in_task(async move { reply(call, adopt::local_copy(&node, &name).await.map_err(CatalogError::new)) })
+            in_task(async move { reply(call, adopt::local_copy(&node, &name).await.map_err(Into::into)) })
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::cluster::effective;
 use crate::cluster::state::{ClusterState, MemberKind};
 use crate::config::syntax::Options;
 use crate::config::{Config, MetaDisk, ResolveError, Resource};
+use crate::daemon::host::error::RequestError;
 use crate::daemon::host::member_calls;
 use crate::daemon::resources::generation_ids;
 use crate::daemon::storage::volumes::definition;
@@ -213,51 +214,76 @@ fn put_under_cluster_control(
     Ok(())
 }
 
+/// Why this node's copy of a resource cannot be adopted.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::daemon) enum AdoptError {
+    #[error(transparent)]
+    Resource(#[from] RequestError),
+    #[error(transparent)]
+    Resolve(#[from] ResolveError),
+    #[error("only a resource with one volume and a peer can be adopted")]
+    NotOneVolume,
+    #[error("only a resource with a local disk as volume 0 and one network path can be adopted")]
+    UnsupportedLayout,
+    #[error("the files differ from the running resource in {what}")]
+    FilesDiffer { what: &'static str },
+    #[error("the disk is not attached")]
+    Detached,
+    #[error("{} is not a plain IP address", .host)]
+    NotAnAddress { host: String },
+}
+
+impl From<AdoptError> for CatalogError {
+    fn from(error: AdoptError) -> Self {
+        Self::new(error.to_string())
+    }
+}
+
 /// Describes the resource on this node. `None` if its files do not define it for this node.
-pub(in crate::daemon) async fn local_copy(node: &Node, name: &str) -> Result<Option<ExistingCopy>, String> {
+pub(in crate::daemon) async fn local_copy(node: &Node, name: &str) -> Result<Option<ExistingCopy>, AdoptError> {
     let running = node.find(name);
     let config = match node.config(None) {
         Ok(config) => config,
         Err(_) if running.is_none() => return Ok(None),
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(error.into()),
     };
     let resource = match config.resolve(name, node.name()) {
         Ok(resource) => resource,
         Err(ResolveError::UnknownResource { .. } | ResolveError::NotForThisNode { .. }) => return Ok(None),
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(error.into()),
     };
-    let running = running.ok_or_else(|| format!("{name} is not up on this node"))?;
+    let running = running.ok_or_else(|| RequestError::NotUp { name: name.to_owned() })?;
     let ([volume], [peer, ..]) = (&resource.volumes[..], &resource.peers[..]) else {
-        return Err("only a resource with one volume and a peer can be adopted".into());
+        return Err(AdoptError::NotOneVolume);
     };
     let has_one_path = resource.peers.iter().all(|it| it.more_paths.is_empty() && it.my_address == peer.my_address);
     let path = volume.disk.clone().or_else(|| resource.is_multi_copy().then(String::new));
     let path = path.filter(|_| volume.number.0 == 0 && has_one_path);
-    let path = path.ok_or("only a resource with a local disk as volume 0 and one network path can be adopted")?;
-    if let Some(what) = crate::daemon::resources::adjust::needs_restart(
-        &running.resource(),
-        &node.resolve(&config, name).map_err(|it| it.to_string())?,
-    ) {
-        return Err(format!("the files differ from the running resource in {what}"));
+    let path = path.ok_or(AdoptError::UnsupportedLayout)?;
+    if let Some(what) =
+        crate::daemon::resources::adjust::needs_restart(&running.resource(), &node.resolve(&config, name)?)
+    {
+        return Err(AdoptError::FilesDiffer { what });
     }
-    let status = running.status().await.map_err(|error| error.to_string())?;
+    let status = running.status().await?;
     let local = status.volumes.first().filter(|it| it.disk > DiskState::Negotiating || path.is_empty());
-    let local = local.ok_or("the disk is not attached")?;
+    let local = local.ok_or(AdoptError::Detached)?;
     let link = status.peers.first().and_then(|peer| peer.volumes.first());
     let socket = |address: &crate::config::Address| {
         address
             .ip()
             .map(|ip| SocketAddr::new(ip, address.port))
-            .ok_or_else(|| format!("{} is not a plain IP address", address.host))
+            .ok_or_else(|| AdoptError::NotAnAddress { host: address.host.clone() })
     };
     let mut copy = VolumeCopy::default();
     (copy.node_id, copy.minor, copy.address) = (status.node_id, volume.minor, Some(socket(&peer.my_address)?));
     (copy.disk.path, copy.disk.meta_disk) = (path, meta_disk(&volume.meta));
     let peers = resource.peers.iter().filter(|_| resource.is_multi_copy());
-    let peer_addresses = peers.map(|it| Ok((it.name.clone(), socket(&it.address)?))).collect::<Result<_, String>>()?;
+    let peer_addresses =
+        peers.map(|it| Ok((it.name.clone(), socket(&it.address)?))).collect::<Result<_, AdoptError>>()?;
     let generation = match resource.is_multi_copy() {
         true => 0,
-        false => generation_ids::read(volume).await.map_err(|error| error.to_string())?.generations.current.masked(),
+        false => generation_ids::read(volume).await.map_err(RequestError::from)?.generations.current.masked(),
     };
     Ok(Some(ExistingCopy {
         copy,
