@@ -2,9 +2,10 @@
 //! thread, and serves the admin socket.
 //!
 //! ```text
-//!   control.sock ──► server ──► verbs ──► running ──► engine (one thread per resource)
-//!                               settings: configuration ──► a resource's runtime settings
+//!   transport ──► service ──► member ──► monitoring ──► storage ──► devices ──► resources ──► host ──► settings
 //! ```
+//!
+//! A module imports only from those to its right. `resources` starts one `engine` thread for each resource.
 //!
 //! A newly started daemon runs no resources, except those that `resume` takes over: `up` starts one, and `--up` starts all.
 //! All state that matters is on disk,

@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Caller;
 use super::cluster_json::{self, Failure};
 use crate::api::ErrorKind;
 use crate::cluster::commands;
@@ -101,9 +102,28 @@ pub(super) async fn execute(
     if let Some(wanted) = membership_command(arguments)? {
         return change_members(node, wanted, arguments).await;
     }
-    let (manager, by, out) = (running_manager(node).await?, format!("root@{}", node.name()), Arc::clone(out));
+    execute_as(node, &Caller::local(node, 0), arguments, out).await
+}
+
+/// Runs a command of the status page, and records its caller in the timeline.
+pub(in crate::daemon) async fn perform_as(
+    node: &Node,
+    caller: &Caller,
+    arguments: &[String],
+    out: &Arc<ReplySink>,
+) -> Result<Response, RequestError> {
+    execute_as(node, caller, arguments, out).await.map(|_| Response::done()).map_err(|failure| failure.error)
+}
+
+async fn execute_as(
+    node: &Node,
+    caller: &Caller,
+    arguments: &[String],
+    out: &Arc<ReplySink>,
+) -> Result<AdminReply, Failure> {
+    let (manager, out) = (running_manager(node).await?, Arc::clone(out));
     let progress: Progress = Arc::new(move |words| out.set_waiting_for(words));
-    manager.execute(arguments, &by, &progress).await.map_err(|failure| Failure::of(failure, arguments))
+    manager.execute(arguments, &caller.name, &progress).await.map_err(|failure| Failure::of(failure, arguments))
 }
 
 /// Parses a command that needs no manager to be understood. Returns `None` for any other.

@@ -16,10 +16,18 @@ use crate::daemon::storage::forward;
 
 /// Runs a request and returns its final response.
 pub(in crate::daemon) async fn handle_request(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Response {
+    within_timeout(request, out, Box::pin(perform(node, request, out))).await
+}
+
+/// Runs the work of a request until its timeout, and returns the final response.
+pub(super) async fn within_timeout(
+    request: &Request,
+    out: &ReplySink,
+    work: impl Future<Output = Result<Response, RequestError>>,
+) -> Response {
     let subject = request.resource.as_deref().unwrap_or("all");
     out.set_waiting_for(format!("{} {subject}", request.verb));
     tracing::debug!(id = request.id, verb = %request.verb, resource = subject, "asked");
-    let work = perform(node, request, out);
     // Keep the future alive after a timeout, so that `waited_for` still sees its subtasks.
     tokio::pin!(work);
     let result = match request.options.timeout_ms.map(Duration::from_millis) {

@@ -128,6 +128,19 @@ fn every_route_needs_its_role_and_no_change_names_a_program_or_a_path() {
     }
     assert_eq!(operator.with(&format!("-HOrigin:{LOOPBACK}")).ok(label)["changed"], true);
     assert_eq!(remote.ok("GET /v1/volumes/data/snapshots/first")["name"], "first");
+
+    let standby = format!("{LOOPBACK}/actions/standby?target=charlie");
+    run(inside(&operator.namespace, "curl").args([
+        "-sSf",
+        "--noproxy",
+        "*",
+        "-XPOST",
+        OPERATOR,
+        "-HShimai-Confirm:charlie",
+        &standby,
+    ]));
+    let timeline = lab.ok(2, "timeline -1");
+    assert!(timeline.lines().any(|it| it.contains("standby") && it.contains("http:otto@127.0.0.1")), "{timeline}");
 }
 
 #[test]

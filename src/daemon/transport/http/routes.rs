@@ -18,6 +18,7 @@ use crate::control::{Request, Verb};
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::monitoring::collector::{REPORT_CACHE_TIME, copies, report};
 use crate::daemon::monitoring::{health, storage_status};
+use crate::daemon::service::cluster;
 use crate::daemon::transport::verbs;
 use crate::io::task::spawn;
 use crate::watch::check::{Check, CheckScope, failure_reason, lag_bytes};
@@ -54,7 +55,7 @@ const CONFIRM: &str = "shimai-confirm";
 pub(super) async fn handle_request(server: &HttpServer, client: Client, head: &Parts, body: Incoming) -> Response {
     let mut response = match head.uri.path().split('/').nth(1) {
         Some("v1") => Box::pin(v1::handle_request(server, client, head, body)).await,
-        _ => route(server, head).await.unwrap_or_else(|(code, why)| full_response(code, PLAIN, why + "\n")),
+        _ => route(server, client, head).await.unwrap_or_else(|(code, why)| full_response(code, PLAIN, why + "\n")),
     };
     let specific_headers = match response.status() {
         Code::UNAUTHORIZED => Some((header::WWW_AUTHENTICATE, "Basic realm=\"shimai\", charset=\"UTF-8\"")),
@@ -72,7 +73,7 @@ pub(super) async fn handle_request(server: &HttpServer, client: Client, head: &P
     response
 }
 
-async fn route(server: &HttpServer, head: &Parts) -> Result<Response, HttpError> {
+async fn route(server: &HttpServer, client: Client, head: &Parts) -> Result<Response, HttpError> {
     let path = head.uri.path();
     if header_value(head, "content-length").is_some_and(|length| length != "0")
         || head.headers.contains_key("transfer-encoding")
@@ -80,7 +81,7 @@ async fn route(server: &HttpServer, head: &Parts) -> Result<Response, HttpError>
         return Err((Code::PAYLOAD_TOO_LARGE, "requests must not have a body".into()));
     }
     if let (Some(action), &Method::POST) = (path.strip_prefix("/actions/"), &head.method) {
-        return run_action(server, head, action).await;
+        return run_action(server, client, head, action).await;
     }
     if !matches!(head.method, Method::GET | Method::HEAD | Method::OPTIONS) {
         return Err((Code::METHOD_NOT_ALLOWED, "this route is read-only".into()));
@@ -162,7 +163,7 @@ fn events(server: &HttpServer) -> Result<Response, HttpError> {
     Ok(respond(Code::OK, "application/x-ndjson", ResponseBody::Lines(lines)))
 }
 
-async fn run_action(server: &HttpServer, head: &Parts, action: &str) -> Result<Response, HttpError> {
+async fn run_action(server: &HttpServer, client: Client, head: &Parts, action: &str) -> Result<Response, HttpError> {
     let user = authenticate(server, head)?.filter(|user| user.is_operator);
     let user = user.ok_or((Code::FORBIDDEN, "only an operator in --http-users may run actions".into()))?;
     let known = ACTIONS.iter().find(|(name, ..)| *name == action);
@@ -177,12 +178,15 @@ async fn run_action(server: &HttpServer, head: &Parts, action: &str) -> Result<R
     tracing::info!(user = user.name, "over HTTP: {action} {target}");
     let mut request = Request::new(*verb, arguments.is_empty().then_some(&target));
     request.options.timeout_ms = Some(ACTION_TIMEOUT.as_millis() as u64);
-    if !arguments.is_empty() {
-        request.options.words = arguments.iter().map(|argument| (*argument).to_owned()).chain([target]).collect();
-    }
-    let error_response =
-        verbs::handle_request(&server.node, &request, &Arc::new(ReplySink::discarding())).await.complaint();
-    error_response.map_or_else(|| Ok(full_response(Code::OK, PLAIN, "done\n")), |why| Err((Code::CONFLICT, why)))
+    let (node, out) = (&server.node, Arc::new(ReplySink::discarding()));
+    let response = if arguments.is_empty() {
+        verbs::handle_request(node, &request, &out).await
+    } else {
+        let words = Vec::from_iter(arguments.iter().map(|argument| (*argument).to_owned()).chain([target]));
+        let caller = client.caller(Some(&user));
+        verbs::within_timeout(&request, &out, Box::pin(cluster::perform_as(node, &caller, &words, &out))).await
+    };
+    response.complaint().map_or_else(|| Ok(full_response(Code::OK, PLAIN, "done\n")), |why| Err((Code::CONFLICT, why)))
 }
 
 pub(super) fn header_value<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {

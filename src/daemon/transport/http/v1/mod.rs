@@ -81,7 +81,7 @@ async fn respond(server: &HttpServer, client: Client, head: &Parts, body: Incomi
         tracing::info!(caller = caller.name, "over HTTP: {method} {}", head.uri);
     }
     let limit = server.limits.of(&request);
-    let reply = limit.run(Box::pin(service::call(&server.node, &caller, request, &progress))).await?;
+    let reply = limit.run(service::call(&server.node, &caller, request, &progress)).await?;
     Ok(full_response(status_of(&reply), JSON, route.encode(&reply)))
 }
 
