@@ -18,6 +18,7 @@ use super::retention::{Retention, remove_partial};
 use super::{BackupDirectory, Daemon, Job, Output, file_name};
 use crate::client::admin::run_manager_command;
 use crate::client::nbd::{Connection, ExportAddress};
+use crate::control::causes::Causes;
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::identity::{self, DataIdentity};
 use crate::control::status::ResourceStatus;
@@ -44,13 +45,15 @@ pub(crate) fn take(daemon: &Daemon, job: &Job, report: &dyn Fn(Output)) -> Resul
         None => {}
     }
     let (name, is_current) = (&status.name, status.volumes.iter().all(|volume| volume.disk == DiskState::UpToDate));
+    let identity = fetch_identity(daemon, name)?;
+    let is_multi_copy = identity.is_multi_copy.unwrap_or_else(|| Causes::of_released(&status).is_multi_copy);
     ensure!(
-        is_current || !status.shows_multi_copy_rules(),
+        is_current || !is_multi_copy,
         "this node has no UpToDate copy of {name}; run the backup on a node that `shimai status` lists as up to date"
     );
     let backup_dir = BackupDirectory(job.directory.join(&status.name));
     let _lock = lock(&backup_dir).with_context(|| backup_dir.0.display().to_string())?;
-    let run = Run { daemon, report, keep: job.keep, identity: fetch_identity(daemon, name)?, status, backup_dir };
+    let run = Run { daemon, report, keep: job.keep, identity, status, backup_dir };
     let checkpoint = run.take_backup(job.is_full)?;
     if let Some(keep) = job.keep {
         run.apply_retention(keep, checkpoint)?;

@@ -18,9 +18,9 @@ use super::storage::StorageArguments;
 use crate::control::{Request, Response, Verb};
 use crate::io::{clock, files, terminal};
 use crate::model::text::printable;
-use crate::watch::check::{Check, CheckScope, NAMES, failure_reason, lag_bytes};
-use crate::watch::full_report::FullReport;
+use crate::watch::check::{Check, CheckScope, NAMES, evaluate, lag_bytes};
 use crate::watch::screen::Screen;
+use crate::watch::view::NodeView;
 use crate::watch::{Report, runbook, snmp};
 
 /// The timeout for a report. It is slightly longer than the daemon waits for a resource.
@@ -94,7 +94,7 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
             let scope = CheckScope { resource: Some(resource.as_str()).filter(|name| *name != "all"), lag_bytes: *lag };
             let evaluate = || {
                 report_for_check(common, resource)
-                    .map_or_else(|error| Some(error.to_string()), |it| failure_reason(&it, *check, scope))
+                    .map_or_else(|error| Some(error.to_string()), |it| evaluate(&it, *check, scope))
             };
             match track_file {
                 Some(path) => update_track_file(path, evaluate),
@@ -104,10 +104,7 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
         MonitoringCommand::Top { .. } if common.added.json => Ok(top_json(common)),
         MonitoringCommand::Top { once } => top(common, *once),
         MonitoringCommand::Runbook => {
-            let FullReport { report, catalog_volumes, .. } = report(common)?;
-            Ok(io::stdout()
-                .write_all(printable(&runbook::render_with(&report, &catalog_volumes)).as_bytes())
-                .map(|()| 0)?)
+            Ok(io::stdout().write_all(printable(&runbook::render_with(&report(common)?)).as_bytes()).map(|()| 0)?)
         }
         MonitoringCommand::RunAsRoot => super::run_as_root::run_as_root(common),
         MonitoringCommand::ReplaceDaemon { dry_run } => super::replacement::replace_daemon(common, *dry_run),
@@ -121,16 +118,16 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
     }
 }
 
-fn report(common: &Common) -> anyhow::Result<FullReport> {
+fn report(common: &Common) -> anyhow::Result<NodeView> {
     request_report(common, None, FULL_REPORT_TIMEOUT)
 }
 
 /// The report without the cluster's warnings.
-fn report_for_check(common: &Common, resource: &str) -> anyhow::Result<Report> {
-    Ok(request_report(common, Some(resource), REPORT_TIMEOUT)?.report)
+fn report_for_check(common: &Common, resource: &str) -> anyhow::Result<NodeView> {
+    request_report(common, Some(resource), REPORT_TIMEOUT)
 }
 
-fn request_report(common: &Common, resource: Option<&str>, timeout: Duration) -> anyhow::Result<FullReport> {
+fn request_report(common: &Common, resource: Option<&str>, timeout: Duration) -> anyhow::Result<NodeView> {
     let (request, timeout) =
         (Request::new(Verb::Report, resource), common.timeout.map_or(timeout, Duration::from_secs));
     let mut json = String::new();
@@ -161,9 +158,7 @@ fn top(common: &Common, is_once: bool) -> anyhow::Result<u8> {
     let (mut out, mut screen) = (io::stdout(), Screen::default());
     loop {
         let (lines, exit) = match report(common) {
-            Ok(FullReport { report, causes, .. }) => {
-                (screen.draw_with(&report, causes), (!report.warnings.is_empty()).into())
-            }
+            Ok(view) => (screen.draw_with(&view), (!view.report.warnings.is_empty()).into()),
             Err(error) => (vec![format!("No answer: {error}")], 2),
         };
         let lines: Vec<String> = lines.iter().map(|line| translated(line)).collect();

@@ -15,4 +15,6 @@ pub(crate) struct DataIdentity {
     pub(crate) volume_id: Option<u64>,
     /// The generation identifiers of the first volume's disk without the Primary flag, beginning with the current one.
     pub(crate) generations: Vec<u64>,
+    /// Whether the resource follows the multi-copy rules.
+    pub(crate) is_multi_copy: Option<bool>,
 }

@@ -16,7 +16,9 @@ use super::disk::store_watch::StoreFinding;
 use super::resource::{ResourceLoop, SnapshotMessage, SnapshotRequest, StoreNote};
 use super::shared_port::{ExportSource, SharedPortMessage};
 use super::specification::{Extensions, PeerAddresses, ResourceSpec};
+use crate::control::causes::Causes;
 use crate::control::checkpoint::CheckpointStatus;
+use crate::control::copies::CopyStatus;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
 use crate::control::vitals::Vitals;
@@ -110,6 +112,16 @@ pub enum EngineError {
     Busy(usize),
 }
 
+/// All that monitoring shows of a resource, from one instant.
+#[derive(Debug)]
+pub(crate) struct Inspection {
+    pub(crate) status: ResourceStatus,
+    pub(crate) vitals: Vitals,
+    pub(crate) causes: Causes,
+    /// `None` for a pair.
+    pub(crate) copies: Option<CopyStatus>,
+}
+
 /// A message to a resource's thread.
 pub(super) enum Control {
     /// A command for the replica state machine.
@@ -175,7 +187,7 @@ pub(super) enum Control {
     /// Requests the resource's status.
     Status(StatusCallback),
     /// Requests the status and the additional monitoring data.
-    Vitals(VitalsCallback),
+    Inspect(Box<dyn FnOnce(Inspection) + Send>),
     /// Disconnect the clients, demote, disconnect, detach and exit. If the replica refuses, keep running.
     StopGracefully(ReplyCallback),
     /// A request that concerns the next daemon.
@@ -404,7 +416,12 @@ impl ResourceHandle {
 
     /// As [`Self::status`], with the additional monitoring data.
     pub fn vitals(&self, callback: VitalsCallback) -> Result<(), EngineError> {
-        self.mailbox.try_send(Control::Vitals(callback))
+        self.inspect(Box::new(move |found| callback(found.status, found.vitals)))
+    }
+
+    /// As [`Self::vitals`], with the parts that the released types have no fields for.
+    pub(crate) fn inspect(&self, callback: Box<dyn FnOnce(Inspection) + Send>) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Inspect(callback))
     }
 
     /// Requests the split-brain report, with at most `ranges_max` ranges per volume.

@@ -52,6 +52,7 @@ pub(crate) use disk::abandoned::has_abandoned_requests;
 pub(crate) use disk::pool_file;
 pub(crate) use disk::snapshot_copy::CopyTarget;
 pub use disk::snapshot_store::SnapshotHeader;
+pub(crate) use handle::Inspection;
 pub use handle::{EngineError, ReplyCallback, ResourceHandle};
 pub use manager_events::ManagerEvent;
 pub use nbd::access::{AllowedClient, AllowedClientError, NbdTls};

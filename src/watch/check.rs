@@ -3,6 +3,7 @@
 //!
 //! Invariant: an unknown state fails. A resource that is down or not responding fails every check about it.
 
+use super::view::NodeView;
 use super::{Report, ResourceReport};
 use crate::model::state::{ConnectionState, DiskState, Role};
 
@@ -75,6 +76,12 @@ pub fn lag_bytes(text: &str) -> Result<u64, LagError> {
 /// Evaluates a health check. Returns the reason why it fails, or `None` if it passes.
 #[must_use]
 pub fn failure_reason(report: &Report, check: Check, scope: CheckScope<'_>) -> Option<String> {
+    evaluate(&NodeView::of_released(report), check, scope)
+}
+
+/// Returns the reason why a check fails, or `None` if it passes.
+pub(crate) fn evaluate(view: &NodeView, check: Check, scope: CheckScope<'_>) -> Option<String> {
+    let report = &view.report;
     let is_selected = |name: &&String| scope.resource.is_none_or(|only| only == *name);
     let no_quorum = || fail_unless(report.has_quorum(), "this node has no quorum");
     let unresponsive =
@@ -86,8 +93,9 @@ pub fn failure_reason(report: &Report, check: Check, scope: CheckScope<'_>) -> O
             .or_else(down)
             .or_else(|| fail_unless(selected.peek().is_some(), "there is no such resource"))
             .or_else(|| {
-                selected
-                    .find_map(|it| Some(format!("{}: {}", it.status.name, check_resource(it, check, scope.lag_bytes)?)))
+                selected.find_map(|it| {
+                    Some(format!("{}: {}", it.status.name, check_resource(view, it, check, scope.lag_bytes)?))
+                })
             })
     };
     let only_votes = report.cluster.iter().flat_map(|it| &it.members).any(|it| it.name == report.node && it.is_arbiter);
@@ -101,9 +109,9 @@ pub fn failure_reason(report: &Report, check: Check, scope: CheckScope<'_>) -> O
     }
 }
 
-fn check_resource(resource: &ResourceReport, check: Check, lag_bytes: Option<u64>) -> Option<String> {
+fn check_resource(view: &NodeView, resource: &ResourceReport, check: Check, lag_bytes: Option<u64>) -> Option<String> {
     let ResourceReport { status, vitals } = resource;
-    let also = |check| check_resource(resource, check, lag_bytes);
+    let also = |check| check_resource(view, resource, check, lag_bytes);
     let is_primary = status.role == Role::Primary;
     match check {
         Check::Primary => {
@@ -112,7 +120,7 @@ fn check_resource(resource: &ResourceReport, check: Check, lag_bytes: Option<u64
         Check::Health | Check::ReadWrite => also(Check::Primary)
             .or_else(|| fail_unless(resource.copies() > 0, "no UpToDate data is reachable"))
             .or_else(|| fail_unless(!status.suspended.any(), "I/O is suspended")),
-        Check::Replica => fail_unless(!is_primary, "Primary").or_else(|| lag_failure(resource, lag_bytes)),
+        Check::Replica => fail_unless(!is_primary, "Primary").or_else(|| lag_failure(view, resource, lag_bytes)),
         Check::UpToDate => (resource.disk() != DiskState::UpToDate).then(|| resource.disk().to_string()),
         Check::Readiness => also(if is_primary { Check::ReadWrite } else { Check::Replica }),
         Check::Promotable if is_primary => also(Check::Primary),
@@ -126,7 +134,7 @@ fn check_resource(resource: &ResourceReport, check: Check, lag_bytes: Option<u64
     }
 }
 
-fn lag_failure(resource: &ResourceReport, lag_bytes: Option<u64>) -> Option<String> {
+fn lag_failure(view: &NodeView, resource: &ResourceReport, lag_bytes: Option<u64>) -> Option<String> {
     use ConnectionState as C;
     // Of several peers, only the Primary matters. Without a Primary, any connected peer does.
     let peers = &resource.status.peers;
@@ -139,14 +147,14 @@ fn lag_failure(resource: &ResourceReport, lag_bytes: Option<u64>) -> Option<Stri
         return fail_unless(resource.copies() > 0, "no UpToDate data is reachable");
     }
     let is_asynchronous =
-        resource.status.shows_multi_copy_rules() && peer.is_some_and(|peer| peer.protocol == Some('A'));
+        view.replica(&resource.status).is_multi_copy && peer.is_some_and(|peer| peer.protocol == Some('A'));
     // The lag is unknown until the bitmaps have been exchanged.
     let is_known = resource.disk() >= DiskState::Inconsistent
         && links().all(|link| !matches!(link.replication, C::WfBitMapT | C::StartingSyncT));
     match (lag_bytes, links().map(|link| link.out_of_sync_kib).sum::<u64>()) {
         (Some(most), kib @ 1..) if is_known => (kib > most / 1024).then(|| format!("{kib} KiB behind")),
         (_, 0) if is_asynchronous && resource.disk() == DiskState::Outdated => None,
-        _ => check_resource(resource, Check::UpToDate, None),
+        _ => check_resource(view, resource, Check::UpToDate, None),
     }
 }
 
@@ -171,7 +179,13 @@ fn fail_unless(holds: bool, message: &str) -> Option<String> {
 /// healthy Secondary is reported as in maintenance, not as down.
 #[must_use]
 pub fn agent_line(report: &Report, resource: Option<&str>) -> String {
-    let evaluate = |check| failure_reason(report, check, CheckScope { resource, lag_bytes: None });
+    agent_reply(&NodeView::of_released(report), resource)
+}
+
+/// As [`agent_line`], for a whole view.
+pub(crate) fn agent_reply(view: &NodeView, resource: Option<&str>) -> String {
+    let report = &view.report;
+    let evaluate = |check| evaluate(view, check, CheckScope { resource, lag_bytes: None });
     let mut nodes = report.cluster.iter().flat_map(|cluster| &cluster.nodes);
     let is_leaving = report.is_ending || nodes.any(|node| node.name == report.node && node.state == "standby");
     match (evaluate(Check::Health), evaluate(Check::Replica)) {

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::check::{Check, CheckScope, failure_reason};
+use super::check::{Check, CheckScope, evaluate};
+use super::view::NodeView;
 use super::{Report, ResourceReport};
 use crate::api::view::StorageView;
 use crate::cluster::report::isolation::UNKNOWN;
@@ -104,16 +105,6 @@ pub const FAMILIES: &[(&str, &str)] = &[
     ("shimai_certificate_expiry_timestamp_seconds", "Time when the first certificate in a loaded file expires."),
 ];
 
-/// The monitoring data that is not part of a [`Report`].
-#[derive(Debug, Default)]
-pub(crate) struct Supplement {
-    /// The volumes of the cluster, and this node's pools.
-    pub(crate) storage: StorageView,
-    pub(crate) certificates: Vec<CertificateExpiry>,
-    /// The copies of each multi-copy resource.
-    pub(crate) copies: BTreeMap<String, CopyStatus>,
-}
-
 /// The end of the validity of a certificate file that the daemon has loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CertificateExpiry {
@@ -152,16 +143,11 @@ impl Samples<'_> {
 }
 
 /// Returns the name, help text and encoded samples of each metric that has samples.
-fn families<T>(
-    report: &Report,
-    supplement: &Supplement,
-    encode: impl Fn(Labels<'_>, f64) -> T,
-) -> Vec<(&'static str, &'static str, Vec<T>)> {
+fn families<T>(view: &NodeView, encode: impl Fn(Labels<'_>, f64) -> T) -> Vec<(&'static str, &'static str, Vec<T>)> {
     let mut found: BTreeMap<&str, Vec<T>> = BTreeMap::new();
     add_node_samples(
         &mut Samples(&mut |name, labels, value| found.entry(name).or_default().push(encode(labels, value))),
-        report,
-        supplement,
+        view,
     );
     let families = FAMILIES.iter().filter_map(|&(name, help)| Some((name, help, found.remove(name)?))).collect();
     assert!(found.is_empty(), "every metric must be documented");
@@ -175,11 +161,11 @@ fn is_counter(name: &str) -> bool {
 /// Renders a report in the Prometheus text format.
 #[must_use]
 pub fn render(report: &Report) -> String {
-    render_with(report, &Supplement::default())
+    render_with(&NodeView::of_released(report))
 }
 
 /// Like [`render`], with the metrics of pools, schedules and certificates.
-pub(crate) fn render_with(report: &Report, supplement: &Supplement) -> String {
+pub(crate) fn render_with(view: &NodeView) -> String {
     let label = |(name, value): &(&str, &str)| match value.contains(['\\', '"', '\n']) {
         true => [name, "=\"", &value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n"), "\""].concat(),
         false => [name, "=\"", value, "\""].concat(),
@@ -187,7 +173,7 @@ pub(crate) fn render_with(report: &Report, supplement: &Supplement) -> String {
     let line =
         |labels: Labels<'_>, value| format!("{{{}}} {value}\n", Vec::from_iter(labels.iter().map(label)).join(","));
     let mut text = String::new();
-    for (name, help, lines) in families(report, supplement, line) {
+    for (name, help, lines) in families(view, line) {
         let kind = if is_counter(name) { "counter" } else { "gauge" };
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
         text.extend(lines.iter().flat_map(|line| [name, line]));
@@ -199,18 +185,18 @@ pub(crate) fn render_with(report: &Report, supplement: &Supplement) -> String {
 /// each restarts whenever its resource comes up.
 #[must_use]
 pub fn export(report: &Report, now: Duration) -> String {
-    export_with(report, &Supplement::default(), now)
+    export_with(&NodeView::of_released(report), now)
 }
 
 /// Like [`export`], with the metrics of pools, schedules and certificates.
-pub(crate) fn export_with(report: &Report, supplement: &Supplement, now: Duration) -> String {
+pub(crate) fn export_with(view: &NodeView, now: Duration) -> String {
     let attributes = |labels: Labels<'_>| -> Value {
         labels.iter().map(|(key, value)| json!({ "key": key, "value": { "stringValue": value } })).collect()
     };
     let now = now.as_nanos().to_string();
     let point =
         |labels: Labels<'_>, value| json!({ "attributes": attributes(labels), "timeUnixNano": now, "asDouble": value });
-    let metrics = families(report, supplement, point).into_iter().map(|(name, help, points)| {
+    let metrics = families(view, point).into_iter().map(|(name, help, points)| {
         let (kind, data) = match is_counter(name) {
             true => ("sum", json!({ "dataPoints": points, "aggregationTemporality": CUMULATIVE, "isMonotonic": true })),
             false => ("gauge", json!({ "dataPoints": points })),
@@ -218,12 +204,14 @@ pub(crate) fn export_with(report: &Report, supplement: &Supplement, now: Duratio
         json!({ "name": name, "description": help, kind: data })
     });
     let scope = json!({ "scope": { "name": "shimai" }, "metrics": metrics.collect::<Value>() });
+    let report = &view.report;
     let own = [("service.name", "shimai"), ("service.instance.id", &report.node), ("service.version", &report.version)];
     json!({ "resourceMetrics": [{ "resource": { "attributes": attributes(&own) }, "scopeMetrics": [scope] }] })
         .to_string()
 }
 
-fn add_node_samples(samples: &mut Samples<'_>, report: &Report, supplement: &Supplement) {
+fn add_node_samples(samples: &mut Samples<'_>, view: &NodeView) {
+    let report = &view.report;
     samples.put("shimai_build_info", &[("node", &report.node), ("version", &report.version)], true);
     samples.put("shimai_warnings", &[], report.warnings.len() as u64);
     samples.put("drbd_resource_resources", &[], report.resources.len() as u64);
@@ -232,14 +220,14 @@ fn add_node_samples(samples: &mut Samples<'_>, report: &Report, supplement: &Sup
     }
     for resource in &report.resources {
         let labels = [("name", resource.status.name.as_str())];
-        add_resource_samples(samples, &labels, report, resource);
+        add_resource_samples(samples, &labels, view, resource);
         add_volume_samples(samples, &labels, report, resource);
         resource.status.peers.iter().for_each(|peer| add_peer_samples(samples, &labels, &resource.status, peer));
     }
     report.cluster.iter().for_each(|cluster| add_cluster_samples(samples, report, cluster));
-    add_storage_samples(samples, &supplement.storage);
-    supplement.copies.iter().for_each(|(name, status)| add_copy_samples(samples, name, status));
-    for CertificateExpiry { interface, file, at } in &supplement.certificates {
+    add_storage_samples(samples, &view.storage);
+    view.copies.iter().for_each(|(name, status)| add_copy_samples(samples, name, status));
+    for CertificateExpiry { interface, file, at } in &view.certificates {
         samples.put(
             "shimai_certificate_expiry_timestamp_seconds",
             &[("interface", *interface), ("file", file.as_str())],
@@ -299,7 +287,7 @@ fn add_storage_samples(samples: &mut Samples<'_>, storage: &StorageView) {
     }
 }
 
-fn add_resource_samples(samples: &mut Samples<'_>, labels: Labels<'_>, report: &Report, resource: &ResourceReport) {
+fn add_resource_samples(samples: &mut Samples<'_>, labels: Labels<'_>, view: &NodeView, resource: &ResourceReport) {
     let ResourceReport { status, vitals } = resource;
     let (promotion, scope) = (Promotion::of(status), CheckScope { resource: Some(&status.name), lag_bytes: None });
     samples.state("drbd_resource_role", labels, Role::ALL.iter().map(|it| it.name()), status.role.name());
@@ -308,7 +296,7 @@ fn add_resource_samples(samples: &mut Samples<'_>, labels: Labels<'_>, report: &
         ("drbd_resource_maypromote", promotion.may_promote.into()),
         ("drbd_resource_promotionscore", promotion.score as u64),
         ("shimai_resource_up", 1),
-        ("shimai_resource_ready", failure_reason(report, Check::Readiness, scope).is_none().into()),
+        ("shimai_resource_ready", evaluate(view, Check::Readiness, scope).is_none().into()),
         ("shimai_resource_copies", resource.copies() as u64),
         ("shimai_resource_split_brain", resource.is_split_brain().into()),
     ];

@@ -1,14 +1,13 @@
-//! Monitoring: one [`Report`] of a node's state, and its renderings for load balancers, Prometheus, SNMP managers and
+//! Monitoring: one `NodeView` of a node's state, and its renderings for load balancers, Prometheus, SNMP managers and
 //! operators.
 //!
 //! All renderings are functions of that one value, so they cannot disagree. They never authorize a write: a report may
 //! be slightly stale, and the replica enforces its own rules.
 //!
-//! `daemon` collects the report and serves HTTP.
+//! [`Report`] is its released part. `daemon` collects the view and serves HTTP.
 
 pub mod check;
 pub(crate) mod copies;
-pub(crate) mod full_report;
 pub mod metrics;
 pub mod runbook;
 pub mod screen;
@@ -18,6 +17,7 @@ pub(crate) mod storage_text;
 pub(crate) mod storage_view;
 #[cfg(test)]
 mod tests;
+pub(crate) mod view;
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
 //! `shimai runbook`: a Markdown guide to the commands for each situation, with this installation's names. It should be
 //! stored where it is readable without the cluster.
 
+use super::view::NodeView;
 use super::{Report, ResourceReport};
 
 const CLUSTER_SECTION: &str = "
@@ -123,11 +124,11 @@ Compare the copies with `shimai verify --wait VOLUME` on the Primary, and test a
 /// Renders the node's runbook. The indented commands can be run at any time.
 #[must_use]
 pub fn render(report: &Report) -> String {
-    render_with(report, &[])
+    render_with(&NodeView::of_released(report))
 }
 
 /// As [`render`]. The volumes of the cluster's catalog share one set of procedures.
-pub(crate) fn render_with(report: &Report, catalog_volumes: &[String]) -> String {
+pub(crate) fn render_with(NodeView { report, catalog_volumes, .. }: &NodeView) -> String {
     let mut text = "# Runbook of {node}\n\nIn any incident, check the status first:\n\n    shimai top -1\n".to_owned();
     let mut nodes = report.cluster.iter().flat_map(|cluster| &cluster.nodes);
     text.extend(nodes.any(|node| node.name == report.node).then_some(CLUSTER_SECTION));

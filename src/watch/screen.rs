@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::view::NodeView;
 use super::{Report, ResourceReport, Warning};
-use crate::cluster::report::health::{self, Cause};
+use crate::cluster::report::health;
 use crate::cluster::report::isolation::UNKNOWN;
 use crate::control::status::SyncStatus;
 use crate::control::vitals::Traffic;
@@ -25,11 +26,12 @@ pub struct Screen {
 impl Screen {
     /// Adds a report to the history, and returns the lines to display.
     pub fn draw(&mut self, report: &Report) -> Vec<String> {
-        self.draw_with(report, Vec::new())
+        self.draw_with(&NodeView::of_released(report))
     }
 
     /// As [`Self::draw`], with the causes of the warnings if the daemon has sent them.
-    pub(crate) fn draw_with(&mut self, report: &Report, mut causes: Vec<Cause>) -> Vec<String> {
+    pub(crate) fn draw_with(&mut self, view: &NodeView) -> Vec<String> {
+        let (report, mut causes) = (&view.report, view.causes.clone());
         if causes.is_empty() {
             causes = health::causes(&report.warnings.iter().cloned().map(Warning::into_finding).collect::<Vec<_>>());
         }

@@ -47,7 +47,7 @@ impl Backups {
 }
 
 fn identity(cluster: &str, volume_id: Option<u64>, generations: &[u64]) -> DataIdentity {
-    DataIdentity { cluster: Some(cluster.into()), volume_id, generations: generations.to_vec() }
+    DataIdentity { cluster: Some(cluster.into()), volume_id, generations: generations.to_vec(), is_multi_copy: None }
 }
 
 #[test]

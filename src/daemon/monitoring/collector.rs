@@ -18,15 +18,14 @@ use super::cluster_advice::adapt_one;
 use super::node::Node;
 use crate::cluster::report::overview::Overview;
 use crate::cluster::report::timeline::{EventKind, TimelineEvent, format_event};
-use crate::control::copies::CopyStatus;
-use crate::control::status::ResourceStatus;
-use crate::control::vitals::Vitals;
 use crate::daemon::host::membership;
 use crate::daemon::host::node::ShutdownPhase;
+use crate::engine::Inspection;
 use crate::io::task::{spawn, spawn_blocking};
 use crate::io::{clock, files};
 use crate::manager::Manager;
 use crate::replica::why::{Explanation, explain_with};
+use crate::watch::view::NodeView;
 use crate::watch::{LastChecks, Report, ResourceReport, TimelineEntry, Warning};
 
 /// How long a report is cached for network clients: a tenth of the shortest usual interval between load balancer
@@ -47,22 +46,15 @@ pub(in crate::daemon) struct StatusCollector(Mutex<Cache>);
 
 #[derive(Debug, Default)]
 struct Cache {
-    report: Option<(Instant, Arc<Report>)>,
+    report: Option<(Instant, Arc<NodeView>)>,
     configured: Option<(Instant, Vec<String>)>,
-    pending_replies: BTreeMap<String, Receiver<(ResourceStatus, Vitals)>>,
+    pending_replies: BTreeMap<String, Receiver<Inspection>>,
     /// The times of the last verifies and drill. `None` until `proofs.json` is read.
     check_times: Option<LastChecks>,
-    /// The copies of each multi-copy resource in the last report.
-    copies: BTreeMap<String, CopyStatus>,
-}
-
-/// Returns the copies of each multi-copy resource, as of the last report.
-pub(in crate::daemon) async fn copies(node: &Node) -> BTreeMap<String, CopyStatus> {
-    node.collector.0.lock().await.copies.clone()
 }
 
 /// Returns the cached report if it is younger than `age_max`, and otherwise collects a new one.
-pub(in crate::daemon) async fn report(node: &Arc<Node>, age_max: Duration) -> Arc<Report> {
+pub(in crate::daemon) async fn report(node: &Arc<Node>, age_max: Duration) -> Arc<NodeView> {
     let known =
         move |cache: &Cache| cache.report.clone().filter(|(at, _)| at.elapsed() < age_max).map(|(_, report)| report);
     if let Some(report) = known(&*node.collector.0.lock().await) {
@@ -84,12 +76,12 @@ pub(in crate::daemon) async fn report(node: &Arc<Node>, age_max: Duration) -> Ar
 }
 
 /// A current report for the admin socket, whose timeline has whole commands.
-pub(in crate::daemon) async fn report_for_admin(node: &Arc<Node>) -> Report {
-    let mut report = Report::clone(&*report(node, Duration::ZERO).await);
+pub(in crate::daemon) async fn report_for_admin(node: &Arc<Node>) -> NodeView {
+    let mut view = NodeView::clone(&*report(node, Duration::ZERO).await);
     if let Some(manager) = node.try_manager() {
-        report.timeline = timeline(&manager, format_event);
+        view.report.timeline = timeline(&manager, format_event);
     }
-    report
+    view
 }
 
 /// The advice for a copy that is not running. Finding the exact command costs too much for every report.
@@ -108,10 +100,10 @@ pub(in crate::daemon) async fn record_drill(node: &Node) {
 }
 
 impl Cache {
-    async fn collect(&mut self, node: &Node) -> Report {
-        let mut report =
-            Report { node: node.name().into(), version: env!("CARGO_PKG_VERSION").into(), ..Report::default() };
-        self.query_resources(node, &mut report).await;
+    async fn collect(&mut self, node: &Node) -> NodeView {
+        let mut view = self.query_resources(node).await;
+        let NodeView { report, copies, replicas, .. } = &mut view;
+        (report.node, report.version) = (node.name().into(), env!("CARGO_PKG_VERSION").into());
         self.configured.take_if(|(at, _)| at.elapsed() > NAMES_CACHE_TIME);
         let (_, configured) = self.configured.get_or_insert_with(|| (Instant::now(), node.all().unwrap_or_default()));
         let is_up =
@@ -119,39 +111,37 @@ impl Cache {
         report.down = configured.iter().filter(|name| !is_up(name)).cloned().collect();
         report.is_ending = *node.shutdown_phase.borrow() != ShutdownPhase::NotRequested;
         report.at_ms = clock::time_of_day().as_millis() as u64;
-        describe_cluster(node, &mut report);
+        describe_cluster(node, report);
         report.warnings = report.warnings_of_resources();
-        report
-            .warnings
-            .extend(self.copies.iter().flat_map(|(name, status)| crate::watch::copies::warnings(name, status)));
+        report.warnings.extend(copies.iter().flat_map(|(name, status)| crate::watch::copies::warnings(name, status)));
         for ResourceReport { status, .. } in &report.resources {
             let warning =
                 |Explanation { fact, rule, command }| Warning { subject: status.name.clone(), fact, rule, command };
-            let mut found = explain_with(status, self.copies.get(&status.name));
+            let mut found = explain_with(status, copies.get(&status.name));
             if node.has_grants(&status.name).is_some() {
                 found.iter_mut().for_each(|it| adapt_one(it, &status.name, node.name(), &why_command));
             }
             report.warnings.extend(found.into_iter().map(warning));
         }
-        report.proofs = self.update_check_times(node, |check_times| record_verifies(check_times, &report)).await;
-        report
+        report.proofs = self.update_check_times(node, |check_times| record_verifies(check_times, report)).await;
+        view
     }
 
-    async fn query_resources(&mut self, node: &Node, report: &mut Report) {
+    async fn query_resources(&mut self, node: &Node) -> NodeView {
+        let mut view = NodeView::default();
+        let report = &mut view.report;
         self.pending_replies
-            .retain(|name, reply| node.find(name).is_some() && reply.try_recv() == Err(TryRecvError::Empty));
+            .retain(|name, reply| node.find(name).is_some() && matches!(reply.try_recv(), Err(TryRecvError::Empty)));
         let names = node.names().into_iter().filter(|name| !self.pending_replies.contains_key(name));
         let requests: Vec<_> =
-            names.filter_map(|name| node.find(&name)).map(|running| (running.vitals(), running)).collect();
+            names.filter_map(|name| node.find(&name)).map(|running| (running.inspect(), running)).collect();
         let deadline = Instant::now() + REPLY_TIMEOUT;
-        self.copies.clear();
+
         for (mut reply, running) in requests {
             match timeout_at(deadline, &mut reply).await {
-                Ok(Ok((status, vitals))) => {
-                    // The deadline may have been used up by another resource, and this thread has just replied.
-                    if let Ok(Ok(Some(copies))) = tokio::time::timeout(REPLY_TIMEOUT, running.copy_status()).await {
-                        self.copies.insert(status.name.clone(), copies);
-                    }
+                Ok(Ok(Inspection { status, vitals, causes, copies })) => {
+                    view.copies.extend(copies.map(|copies| (status.name.clone(), copies)));
+                    view.replicas.insert(status.name.clone(), causes);
                     report.resources.push(ResourceReport { status, vitals });
                 }
                 Ok(Err(_)) if running.is_stopping() => {}
@@ -160,6 +150,7 @@ impl Cache {
             }
         }
         report.silent.extend(self.pending_replies.keys().cloned());
+        view
     }
 
     /// Applies `change` to the recorded verify and drill times, and saves them if they changed. A missing or corrupt

@@ -16,7 +16,8 @@ pub(in crate::daemon) async fn explain(
     running: &RunningResource,
     status: &ResourceStatus,
 ) -> Vec<Explanation> {
-    let (name, of_copies) = (running.name(), running.copy_status().await.ok().flatten());
+    let name = running.name();
+    let (causes, of_copies) = running.inspect().await.map(|it| (it.causes, it.copies)).unwrap_or_default();
     let warnings = of_copies.iter().flat_map(|of_copies| copies::warnings(name, of_copies));
     let mut found: Vec<_> =
         warnings.map(|Warning { fact, rule, command, .. }| Explanation { fact, rule, command }).collect();

@@ -18,7 +18,6 @@ use crate::cluster::report::health::HealthWarning;
 use crate::daemon::storage::pools;
 use crate::daemon::storage::probe::probe;
 use crate::manager::Manager;
-use crate::watch::metrics::Supplement;
 use crate::watch::{Warning, storage_text, storage_view};
 
 /// How long `status` and `why` wait for the usage of a pool. A node that has just failed still counts as online.
@@ -117,12 +116,6 @@ pub(in crate::daemon) async fn local_view(node: &Node) -> StorageView {
     }
     view.volumes.iter_mut().for_each(|volume| volume.options.clear());
     view
-}
-
-/// The data for the metrics that a report does not have.
-pub(in crate::daemon) async fn supplement(node: &Node) -> Supplement {
-    let copies = super::collector::copies(node).await;
-    Supplement { storage: local_view(node).await, certificates: node.certificates.expiries.all(), copies }
 }
 
 /// Returns the view without asking any node.

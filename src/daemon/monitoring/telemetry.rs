@@ -11,8 +11,8 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::time::{sleep, timeout};
 
+use super::health;
 use super::node::Node;
-use super::{health, storage_status};
 use crate::io::clock;
 use crate::watch::metrics;
 
@@ -26,8 +26,8 @@ pub(in crate::daemon) async fn export(node: Arc<Node>) {
     let mut was_accepted = true;
     loop {
         sleep(Duration::from_secs(node.arguments().otlp_interval)).await;
-        let report = health::report(&node).await.report;
-        let body = metrics::export_with(&report, &storage_status::supplement(&node).await, clock::time_of_day());
+
+        let body = metrics::export_with(&health::whole_view(&node).await, clock::time_of_day());
         let accepted =
             timeout(EXPORT_TIMEOUT, endpoint.post(body)).await.context("the collector did not reply").flatten();
         match &accepted {

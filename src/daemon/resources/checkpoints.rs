@@ -54,6 +54,7 @@ pub(in crate::daemon) async fn perform(node: &Node, request: &Request, out: &Rep
 /// Sends what distinguishes a running resource from others of the same name.
 pub(in crate::daemon) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
     let (resource, mut identity) = (node.require(name)?.resource(), DataIdentity::default());
+    identity.is_multi_copy = Some(resource.is_multi_copy());
     if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) {
         identity.cluster = Some(state.name.clone());
         let volume = state.catalog().volumes.get(name).filter(|volume| volume.host(node.name()).is_some());

@@ -14,11 +14,11 @@ use crate::control::copies::CopyStatus;
 use crate::control::refusal::StateRefusal;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
-use crate::control::vitals::Vitals;
 use crate::engine::shared_port::ExportSource;
 use crate::engine::specification::Extensions;
 use crate::engine::{
-    CopyRequest, EngineError, PeerAddresses, PeerSpec, ReplyCallback, ResourceHandle, ResourceSpec, SnapshotRequest,
+    CopyRequest, EngineError, Inspection, PeerAddresses, PeerSpec, ReplyCallback, ResourceHandle, ResourceSpec,
+    SnapshotRequest,
 };
 use crate::io::task::spawn_blocking;
 use crate::model::ids::{CheckpointId, CommandId};
@@ -305,10 +305,10 @@ impl RunningResource {
 
     /// Requests the resource's status and vitals for monitoring. Unlike with [`Self::status`], the request is already
     /// sent when this returns, so that many resources reply at once.
-    pub(in crate::daemon) fn vitals(&self) -> oneshot::Receiver<(ResourceStatus, Vitals)> {
+    pub(in crate::daemon) fn inspect(&self) -> oneshot::Receiver<Inspection> {
         let (sender, receiver) = oneshot::channel();
         // A thread that has ended drops the sender.
-        let _ = self.handle.vitals(Box::new(move |status, vitals| drop(sender.send((status, vitals)))));
+        let _ = self.handle.inspect(Box::new(move |found| drop(sender.send(found))));
         receiver
     }
 

@@ -4,12 +4,13 @@ use bytes::Bytes;
 
 use super::shutdown::stopping_refusal;
 use super::{ResourceLoop, differences, observer, require_certificates, sizes};
+use crate::control::causes::Causes;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::{PathStatus, ResourceStatus};
 use crate::control::vitals::Vitals;
 use crate::engine::ResyncHook;
 use crate::engine::disk::diskless_reasons::DiskCommand;
-use crate::engine::handle::{Control, ReplyCallback};
+use crate::engine::handle::{Control, Inspection, ReplyCallback};
 use crate::engine::nbd::exports::export_names;
 use crate::engine::specification::PeerAddresses;
 use crate::engine::tag::Tag;
@@ -119,10 +120,16 @@ impl ResourceLoop {
                 self.handle_events();
                 callback(self.status());
             }
-            Control::Vitals(callback) => {
+            Control::Inspect(callback) => {
                 self.handle_events();
                 let [writes, reads] = self.meters.each_mut().map(|meter| meter.read(self.now));
-                callback(self.status(), Vitals { reads, writes, ..self.resource.vitals(self.now) });
+                let vitals = Vitals { reads, writes, ..self.resource.vitals(self.now) };
+                callback(Inspection {
+                    status: self.status(),
+                    vitals,
+                    causes: self.causes(),
+                    copies: self.resource.copy_status(self.now),
+                });
             }
             Control::StopGracefully(callback) => self.begin_stop(callback),
             Control::Resume(request) => self.on_resume_request(request),
@@ -180,6 +187,17 @@ impl ResourceLoop {
         } else if let Some(callback) = self.callbacks.remove(&id) {
             callback(result);
         }
+    }
+
+    /// The replica's causes, without those of the reasons that [`Self::status`] replaces.
+    pub(super) fn causes(&self) -> Causes {
+        let mut causes = Causes { is_multi_copy: self.multi_copy.is_some(), ..Causes::default() };
+        for (index, volume) in self.spec.settings.volumes.iter().enumerate() {
+            if self.opening[index].is_some() || self.reasons.of(index).is_some() {
+                causes.disks.remove(&volume.number.0);
+            }
+        }
+        causes
     }
 
     pub(super) fn status(&self) -> ResourceStatus {

@@ -3,6 +3,7 @@
 //! Polling the status would miss a short resync, so the loop compares a few fields after each pass.
 
 use super::ResourceLoop;
+use crate::control::causes::Causes;
 use crate::control::copies::VerifyStatus;
 use crate::control::status::ResourceStatus;
 use crate::replica::VolumeCondition;
@@ -11,6 +12,7 @@ use crate::replica::VolumeCondition;
 #[derive(Clone, Debug)]
 pub(crate) struct Observation {
     pub(crate) status: ResourceStatus,
+    pub(crate) causes: Causes,
     /// The data for each volume, in the same order as in the status.
     pub(crate) volumes: Vec<ObservedVolume>,
 }
@@ -80,10 +82,10 @@ impl ResourceLoop {
         };
         let volumes = conditions.iter().enumerate().map(observed).collect();
         copies.iter().for_each(|copies| self.report_findings(copies));
-        let status = self.status();
+        let (status, causes) = (self.status(), self.causes());
         if let Some(observer) = &mut self.observer {
             (observer.last_conditions, observer.is_stale) = (conditions, false);
-            (observer.notify)(Observation { status, volumes });
+            (observer.notify)(Observation { status, causes, volumes });
         }
     }
 }

@@ -4,9 +4,10 @@ use super::*;
 use crate::control::status::{ResourceStatus, samples};
 use crate::control::vitals::Vitals;
 use crate::model::state::{DiskState, Role};
+use crate::watch::ResourceReport;
 use crate::watch::check::{Check, CheckScope, failure_reason};
-use crate::watch::metrics::{Supplement, render_with};
-use crate::watch::{Report, ResourceReport};
+use crate::watch::metrics::render_with;
+use crate::watch::view::NodeView;
 
 /// Two synchronous copies, an asynchronous one, and a diskless host.
 fn healthy() -> CopyStatus {
@@ -60,8 +61,8 @@ fn force_warns_only_outside_the_in_sync_set_and_gives_the_lag() {
 
 #[test]
 fn metrics_count_only_hosts_with_a_disk() {
-    let supplement = Supplement { copies: [("r".into(), healthy())].into(), ..Supplement::default() };
-    let text = render_with(&Report::default(), &supplement);
+    let view = NodeView { copies: [("r".into(), healthy())].into(), ..NodeView::default() };
+    let text = render_with(&view);
     for line in [
         "shimai_copies_listed{name=\"r\"} 3",
         "shimai_copies_in_sync{name=\"r\"} 2",

@@ -27,8 +27,7 @@ use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::host::reply_sink::send_json;
 use crate::io::task::{boxed, spawn, spawn_blocking};
 use crate::manager::Manager;
-use crate::watch::Report;
-use crate::watch::full_report::FullReport;
+use crate::watch::view::NodeView;
 
 /// The topic of the member call that asks for a member's own warnings. The question says whether to include its pools.
 pub(in crate::daemon) const TOPIC: &str = "member-warnings";
@@ -130,16 +129,22 @@ pub(in crate::daemon) async fn warnings(node: &Arc<Node>) -> Vec<HealthWarning> 
 }
 
 /// The report with all warnings, for network clients.
-pub(in crate::daemon) async fn report(node: &Arc<Node>) -> FullReport {
+pub(in crate::daemon) async fn report(node: &Arc<Node>) -> NodeView {
     let of_cluster = cluster_warnings(node, CACHE_TIME).await;
     let report = collector::report(node, REPORT_CACHE_TIME).await;
-    complete(node, Report::clone(&report), of_cluster).await
+    complete(node, NodeView::clone(&report), of_cluster).await
+}
+
+/// The whole view, for the metrics: with the storage and the certificates too.
+pub(in crate::daemon) async fn whole_view(node: &Arc<Node>) -> NodeView {
+    let view = report(node).await;
+    NodeView { storage: storage_status::local_view(node).await, certificates: node.certificates.expiries.all(), ..view }
 }
 
 /// Sends a current report to an admin client. One for `shimai check` does not wait for the cluster's warnings.
 pub(in crate::daemon) async fn send_report(node: &Arc<Node>, is_for_check: bool, out: &ReplySink) {
     let report = if is_for_check {
-        FullReport::new(collector::report_for_admin(node).await, Vec::new())
+        collector::report_for_admin(node).await.with_warnings(Vec::new())
     } else {
         let (of_cluster, report) =
             tokio::join!(cluster_warnings(node, Duration::ZERO), collector::report_for_admin(node));
@@ -150,15 +155,16 @@ pub(in crate::daemon) async fn send_report(node: &Arc<Node>, is_for_check: bool,
     if encode(&whole).len() <= LINE_BYTES_MAX { out.send(whole).await } else { send_json(&report, out).await }
 }
 
-async fn complete(node: &Node, report: Report, of_cluster: Option<Vec<HealthWarning>>) -> FullReport {
+async fn complete(node: &Node, view: NodeView, of_cluster: Option<Vec<HealthWarning>>) -> NodeView {
     let warnings = match of_cluster {
         Some(warnings) => warnings,
         None => {
-            let of_manager = report.cluster.as_ref().map(|cluster| health::of_overview(cluster, &report.node));
+            let of_manager =
+                view.report.cluster.as_ref().map(|cluster| health::of_overview(cluster, &view.report.node));
             [of_manager.unwrap_or_default(), local_warnings(node, false).await].concat()
         }
     };
     let state = node.try_manager().map(|manager| manager.consensus().latest());
     let catalog_volumes = state.iter().flat_map(|state| state.catalog().volumes.keys().cloned()).collect();
-    FullReport { catalog_volumes, ..FullReport::new(report, warnings) }
+    NodeView { catalog_volumes, ..view.with_warnings(warnings) }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::cluster::report::timeline::StorageKind as Kind;
 use crate::cluster::status::Timestamp;
 use crate::cluster::storage::{StorageCondition, StorageEvent, StorageProblem};
+use crate::control::causes::{Causes, DisconnectCause};
 use crate::control::copies::VerifyStatus;
 use crate::control::split_brain::size;
 use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
@@ -67,6 +68,7 @@ impl SyncActivity {
 /// Collects the changes of one observation.
 struct ChangeCollector<'a> {
     status: &'a ResourceStatus,
+    causes: &'a Causes,
     peer: &'a str,
     at: Timestamp,
     found: Vec<StorageChange>,
@@ -90,8 +92,8 @@ impl ChangeCollector<'_> {
 impl Tracker {
     /// The events between the previous observation and this one.
     pub(super) fn observe(&mut self, observation: &Observation, at: Timestamp) -> Vec<StorageChange> {
-        let Observation { status, volumes } = observation;
-        let mut changes = ChangeCollector { status, peer: "", at, found: Vec::new() };
+        let Observation { status, causes, volumes } = observation;
+        let mut changes = ChangeCollector { status, causes, peer: "", at, found: Vec::new() };
         self.connected_peers.retain(|name| status.peers.iter().any(|peer| peer.name == *name));
         for peer in &status.peers {
             changes.peer = &peer.name;
@@ -114,7 +116,7 @@ impl Tracker {
 
     fn observe_link(
         &mut self,
-        Observation { status, volumes }: &Observation,
+        Observation { status, volumes, .. }: &Observation,
         peer: &PeerStatus,
         changes: &mut ChangeCollector<'_>,
     ) {
@@ -130,7 +132,8 @@ impl Tracker {
                     if status.peers.len() > 1 { [peer.name.as_str(), reason].join(": ") } else { reason.to_owned() };
                 changes.add(Kind::LinkLost, &status.name, &detail);
                 // The timeline keeps only the first report of a lost link, which may be the peer's. A silent peer sends none.
-                if CopyFault::all().any(|fault| fault != CopyFault::LinkSilent && reason.starts_with(fault.text())) {
+                if matches!(changes.causes.of_peer(peer), Some(DisconnectCause::PeerLeftBehind(fault)) if fault != CopyFault::LinkSilent)
+                {
                     let event = StorageEvent::new(Kind::CopyLeftBehind, changes.at, &status.name, &peer.name, reason);
                     changes.found.push(StorageChange { event, peer: peer.name.clone(), is_left_to_peer: false });
                 }
@@ -195,7 +198,7 @@ impl TrackedVolume {
         }
         // Under multi-copy rules, an asynchronous copy ends its resync as Outdated, and the source may be diskless.
         let is_current = |disk| disk == DiskState::UpToDate;
-        let is_complete = changes.status.shows_multi_copy_rules()
+        let is_complete = changes.causes.is_multi_copy
             && link.out_of_sync_kib == 0
             && ![volume.disk, link.peer_disk].contains(&DiskState::Inconsistent);
         let is_in_sync =
@@ -250,7 +253,7 @@ fn link_of<'a>(status: &'a ResourceStatus, volume: &VolumeStatus) -> Option<&'a 
 }
 
 /// The current problems of a resource.
-pub(super) fn condition(Observation { status, volumes }: &Observation) -> StorageCondition {
+pub(super) fn condition(Observation { status, volumes, .. }: &Observation) -> StorageCondition {
     let peer = status.peers.iter().find(|peer| peer.connection < C::Connected).or(status.main_peer());
     let is_asynchronous = volumes.iter().any(|volume| volume.is_asynchronous);
     let mut problems = Vec::new();
@@ -292,7 +295,7 @@ mod tests {
         (status.volumes[0].disk, status.peers[0].connection) = (disk, replication);
         let link = &mut status.peers[0].volumes[0];
         (link.replication, link.peer_disk) = (replication, peer_disk);
-        Observation { status, volumes: vec![ObservedVolume::default()] }
+        Observation { status, causes: Causes::default(), volumes: vec![ObservedVolume::default()] }
     }
 
     fn healthy() -> Observation {
@@ -371,9 +374,7 @@ mod tests {
             observation(D::UpToDate, C::Connected, D::Outdated),
         ];
         assert_eq!(events(&states), [Kind::ResyncStarted, Kind::ResyncInterrupted], "a pair ends as UpToDate");
-        for Observation { status, .. } in &mut states {
-            (status.is_granted, status.peers[0].protocol) = (true, Some('A'));
-        }
+        states.iter_mut().for_each(|state| state.causes.is_multi_copy = true);
         assert_eq!(events(&states), [Kind::ResyncStarted, Kind::ResyncFinished]);
     }
 }

@@ -39,7 +39,7 @@ use crate::daemon::monitoring::collector;
 use crate::daemon::node::Node;
 use crate::daemon::service::Caller;
 use crate::io::task::spawn;
-use crate::watch::check::agent_line;
+use crate::watch::check::agent_reply;
 
 /// The timeout for the TLS handshake, and for the headers of each request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -163,5 +163,5 @@ async fn serve_agent_check(node: Arc<Node>, mut stream: TcpStream) {
         timeout(NAME_TIMEOUT, BufReader::new((&mut stream).take(NAME_BYTES_MAX)).read_until(b'\n', &mut name)).await;
     let name = String::from_utf8_lossy(name.trim_ascii());
     let report = collector::report(&node, collector::REPORT_CACHE_TIME).await;
-    let _ = stream.write_all(agent_line(&report, Some(&*name).filter(|name| !name.is_empty())).as_bytes()).await;
+    let _ = stream.write_all(agent_reply(&report, Some(&*name).filter(|name| !name.is_empty())).as_bytes()).await;
 }

@@ -16,12 +16,12 @@ use super::body::ResponseBody;
 use super::{Client, HttpServer, v1};
 use crate::control::{Request, Verb};
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::monitoring::collector::{REPORT_CACHE_TIME, copies, report};
+use crate::daemon::monitoring::collector::{REPORT_CACHE_TIME, report};
 use crate::daemon::monitoring::{health, storage_status};
 use crate::daemon::service::cluster;
 use crate::daemon::transport::verbs;
 use crate::io::task::spawn;
-use crate::watch::check::{Check, CheckScope, failure_reason, lag_bytes};
+use crate::watch::check::{Check, CheckScope, evaluate, lag_bytes};
 use crate::watch::metrics;
 
 pub(super) type Response = hyper::Response<ResponseBody>;
@@ -95,15 +95,11 @@ async fn route(server: &HttpServer, client: Client, head: &Parts) -> Result<Resp
     }
     match path {
         "/metrics" => {
-            let report = health::report(&server.node).await.report;
-            let text = metrics::render_with(&report, &storage_status::supplement(&server.node).await);
+            let text = metrics::render_with(&health::whole_view(&server.node).await);
             Ok(full_response(Code::OK, "text/plain; version=0.0.4", text))
         }
         "/storage" => Ok(json(&storage_status::local_view(&server.node).await)),
-        "/copies" => {
-            report(&server.node, REPORT_CACHE_TIME).await;
-            Ok(json(&copies(&server.node).await))
-        }
+        "/copies" => Ok(json(&report(&server.node, REPORT_CACHE_TIME).await.copies)),
         "/report" => Ok(json(&health::report(&server.node).await)),
         "/actions" => {
             let allowed = ACTIONS.iter().filter(|_| user.as_ref().is_some_and(|user| user.is_operator));
@@ -135,7 +131,7 @@ async fn probe(server: &HttpServer, head: &Parts, check: Check) -> Result<Respon
     let [resource, lag] = parameters(head, ["resource", "lag"])?;
     let lag_bytes =
         lag.as_deref().map(lag_bytes).transpose().map_err(|error| (Code::BAD_REQUEST, error.to_string()))?;
-    match failure_reason(
+    match evaluate(
         &*report(&server.node, REPORT_CACHE_TIME).await,
         check,
         CheckScope { resource: resource.as_deref(), lag_bytes },

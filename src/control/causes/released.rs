@@ -1,0 +1,65 @@
+//! Recovers the causes from the sentences of a released status, for callers and members that send nothing else.
+
+use super::{Causes, DetachCause, DisconnectCause};
+use crate::control::status::{PeerStatus, ResourceStatus, VolumeStatus};
+use crate::model::copies::CopyFault;
+
+/// Lowercase keywords, in the order in which they decide.
+const DISCONNECT_KEYWORDS: &[(&[&str], DisconnectCause)] = &[
+    (&["a policy decides against"], DisconnectCause::LoserInUse),
+    (&["split"], DisconnectCause::SplitBrain),
+    (&["unrelated"], DisconnectCause::UnrelatedData),
+    (&["but i am inconsistent"], DisconnectCause::SourceInconsistent),
+    (&["multiple primaries"], DisconnectCause::TwoPrimaries),
+    (&["but i am primary", "and feature flags"], DisconnectCause::PrimaryBlocksResync),
+    (&["can only connect to data"], DisconnectCause::OtherGeneration),
+    (&["auth", "secret", "hmac", "challenge"], DisconnectCause::Authentication),
+    (&["option", "differ", "mismatch", "incompatible", "disagree", "settings"], DisconnectCause::OptionMismatch),
+    (&["version"], DisconnectCause::ProtocolVersion),
+    (&["smaller", "size"], DisconnectCause::PeerTooSmall),
+];
+
+const DETACH_KEYWORDS: &[(&[&str], DetachCause)] = &[
+    (&["the disk has grown;"], DetachCause::Grown),
+    (&["does not complete its requests", "is much slower", "is still slow"], DetachCause::Faulty),
+    (&["node id: configured"], DetachCause::WrongNodeId),
+    (&["disks have swapped names"], DetachCause::WrongOwner),
+    (&["refused by the handshake"], DetachCause::RefusedByHandshake),
+];
+
+impl Causes {
+    /// The causes for a status that came without any.
+    pub(crate) fn of_released(status: &ResourceStatus) -> Self {
+        Self { is_multi_copy: status.shows_multi_copy_rules(), ..Self::default() }
+    }
+
+    /// The cause of the peer's reason, if it has one.
+    pub(crate) fn of_peer(&self, peer: &PeerStatus) -> Option<DisconnectCause> {
+        let reason = peer.reason.as_deref()?;
+        Some(self.peers.get(&peer.name).copied().unwrap_or_else(|| disconnect_cause(reason)))
+    }
+
+    /// The cause of the volume's reason, if it has one.
+    pub(crate) fn of_disk(&self, volume: &VolumeStatus) -> Option<DetachCause> {
+        let reason = volume.reason.as_deref()?;
+        let cause = self.disks.get(&volume.number).copied().or_else(|| find_keyword(DETACH_KEYWORDS, reason));
+        Some(cause.unwrap_or(DetachCause::Other))
+    }
+}
+
+fn disconnect_cause(reason: &str) -> DisconnectCause {
+    if let Some(fault) = CopyFault::all().find(|fault| reason.starts_with(fault.text())) {
+        DisconnectCause::PeerLeftBehind(fault)
+    } else if let Some(fault) = CopyFault::all().find(|fault| reason.starts_with(fault.own_text())) {
+        DisconnectCause::LeftBehind(fault)
+    } else if reason.starts_with("cannot reach") {
+        // This message contains a node name or address, which could match any keyword.
+        DisconnectCause::Other
+    } else {
+        find_keyword(DISCONNECT_KEYWORDS, &reason.to_lowercase()).unwrap_or(DisconnectCause::Other)
+    }
+}
+
+fn find_keyword<T: Copy>(table: &[(&[&str], T)], reason: &str) -> Option<T> {
+    table.iter().find(|(keywords, _)| keywords.iter().any(|keyword| reason.contains(keyword))).map(|(_, cause)| *cause)
+}

@@ -1,0 +1,77 @@
+//! Everything that the monitoring interfaces know about a node.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::metrics::CertificateExpiry;
+use super::storage_view::StorageView;
+use super::{Report, Warning};
+use crate::cluster::report::health::{self, Cause, HealthWarning};
+use crate::control::causes::Causes;
+use crate::control::copies::CopyStatus;
+use crate::control::status::ResourceStatus;
+
+/// One node at one point in time. Its JSON is the released [`Report`] with more keys, which an older daemon does not send.
+///
+/// A load balancer's check must not wait for pools or other members, so the daemon adds those parts only on demand.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct NodeView {
+    #[serde(flatten)]
+    pub(crate) report: Report,
+    /// The report's warnings, grouped.
+    #[serde(default)]
+    pub(crate) causes: Vec<Cause>,
+    /// The resources that `volume create` has made or `volume adopt` has taken over.
+    #[serde(default)]
+    pub(crate) catalog_volumes: Vec<String>,
+    /// The rules of each resource, and why its peers and disks are missing.
+    #[serde(default)]
+    pub(crate) replicas: BTreeMap<String, Causes>,
+    /// The copies of each multi-copy resource.
+    #[serde(skip)]
+    pub(crate) copies: BTreeMap<String, CopyStatus>,
+    /// The volumes of the cluster, and this node's pools.
+    #[serde(skip)]
+    pub(crate) storage: StorageView,
+    #[serde(skip)]
+    pub(crate) certificates: Vec<CertificateExpiry>,
+}
+
+impl NodeView {
+    /// The view for a caller of the released functions, which has only a report.
+    pub(crate) fn of_released(report: &Report) -> Self {
+        Self { report: report.clone(), ..Self::default() }
+    }
+
+    /// The rules and the causes of one of the report's resources.
+    pub(crate) fn replica(&self, status: &ResourceStatus) -> Causes {
+        self.replicas.get(&status.name).cloned().unwrap_or_else(|| Causes::of_released(status))
+    }
+
+    /// Puts the cluster's `warnings` before those about the local resources, which are details of the same faults.
+    pub(crate) fn with_warnings(mut self, mut warnings: Vec<HealthWarning>) -> Self {
+        for local in std::mem::take(&mut self.report.warnings) {
+            let resource = local.subject.clone();
+            warnings.push(local.into_finding().following(&resource));
+        }
+        self.causes = health::causes(&warnings);
+        self.report.warnings = warnings.into_iter().map(Warning::of_finding).collect();
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::status::samples::second_volume;
+
+    #[test]
+    fn rules_reach_a_client_although_the_status_looks_like_a_pairs() {
+        let (status, mut view) = (second_volume(), NodeView::default());
+        view.replicas.insert(status.name.clone(), Causes { is_multi_copy: true, ..Causes::default() });
+        let decode = |json: String| serde_json::from_str::<NodeView>(&json).unwrap().replica(&status);
+        assert!(decode(serde_json::to_string(&view).unwrap()).is_multi_copy);
+        assert!(!decode(serde_json::to_string(&view.report).unwrap()).is_multi_copy, "an older daemon sends only that");
+    }
+}
