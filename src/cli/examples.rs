@@ -59,6 +59,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("shimai volume export data --client vm1", "Give the volume to a virtual machine over NBD with TLS"),
     ("shimai volume unexport data --client vm1", "Disconnect that client, and keep it out"),
     ("shimai volume remove-copy data charlie", "Remove the copy of the node charlie"),
+    ("shimai volume attach data", "Get a block device of the volume on this node"),
+    ("shimai volume move data bravo", "Make the node bravo the Primary"),
     ("shimai volume move-site data far", "Serve the volume from the site of the node far"),
     ("shimai snapshot create data before-upgrade", "Take a snapshot"),
     (

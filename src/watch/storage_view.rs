@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::api::view::{
-    CopyView, ExportView, OperationState, OperationView, PoolView, ScheduleView, SnapshotView, StorageView,
-    VolumeState, VolumeView,
+    AttachmentView, CopyView, ExportView, OperationState, OperationView, PoolView, ScheduleView, SnapshotView,
+    StorageView, VolumeState, VolumeView,
 };
 use crate::api::{ApiError, ErrorKind, Id, build};
 use crate::cluster::catalog::{
@@ -130,6 +130,7 @@ pub(crate) fn volume_view(state: &ClusterState, name: &str, volume: &Volume) -> 
         moving_to,
         mount: volume.mount.as_ref().map(|mount| mount.directory.clone()),
         vip: volume.vip.clone(),
+        attachment: volume.attachment.clone().map(attachment_view),
         options: volume.options.iter().map(masked).chain(rebuild_after).chain(network_writes).collect(),
         snapshots: snapshots.into_iter().map(|(own, snapshot)| snapshot_view(name, own, snapshot)).collect(),
         schedules: volume.schedules.iter().map(|(job, schedule)| schedule_view(name, *job, schedule)).collect(),
@@ -210,6 +211,10 @@ fn snapshot_view(volume: &str, name: &str, snapshot: &Snapshot) -> SnapshotView 
         nodes,
         pause_micros: snapshot.pause_micros,
     })
+}
+
+fn attachment_view(catalog::Attachment { id, node, owner, since, device, .. }: catalog::Attachment) -> AttachmentView {
+    build!(AttachmentView { id: Id(id), node, owner, since: since.0, device })
 }
 
 fn schedule_view(volume: &str, job: JobKind, schedule: &Schedule) -> ScheduleView {

@@ -43,6 +43,12 @@ pub enum Action {
     RemoveCopy(RemoveCopy),
     /// The command `volume move-site`.
     MoveSite(MoveSite),
+    /// The command `volume move`.
+    MoveVolume(MoveVolume),
+    /// The command `volume attach`.
+    AttachVolume(AttachVolume),
+    /// The command `volume detach`.
+    DetachVolume(DetachVolume),
     /// The command `volume convert`.
     ConvertVolume(ConvertVolume),
     /// The command `node evacuate`.
@@ -97,6 +103,9 @@ impl Action {
             Self::AddCopy(it) => ("volume add-copy", Some(&it.volume), Some(&it.node)),
             Self::RemoveCopy(it) => ("volume remove-copy", Some(&it.volume), Some(&it.node)),
             Self::MoveSite(it) => ("volume move-site", Some(&it.volume), Some(&it.node)),
+            Self::MoveVolume(it) => ("volume move", Some(&it.volume), Some(&it.node)),
+            Self::AttachVolume(it) => ("volume attach", Some(&it.volume), it.node.as_deref()),
+            Self::DetachVolume(it) => ("volume detach", Some(&it.volume), it.node.as_deref()),
             Self::ConvertVolume(it) => ("volume convert", Some(&it.volume), None),
             Self::EvacuateNode(it) => ("node evacuate", None, Some(&it.node)),
             Self::CreateSnapshot(it) => ("snapshot create", Some(&it.volume), Some(&it.snapshot)),
@@ -185,7 +194,7 @@ pub struct CreateVolume {
     pub labels: BTreeMap<String, String>,
 }
 
-/// Changes options and labels of a volume.
+/// Changes the options, the labels, the mount or the virtual IP of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -198,6 +207,21 @@ pub struct SetVolume {
     /// Labels. An empty value removes one.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    /// The directory at which the Primary mounts the volume's file system. An empty value removes the mount.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mount: Option<String>,
+    /// The file system for `mount`: `ext4` or `xfs`. The default is what the volume has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fs: Option<String>,
+    /// Create a file system for `mount` if the volume is blank.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub mkfs: bool,
+    /// A virtual IP that follows the Primary. An empty value removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vip: Option<String>,
+    /// Add or remove the mount although the volume is in use.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// Enlarges a volume and its file system.
@@ -339,6 +363,56 @@ pub struct MoveSite {
     pub volume: String,
     /// A host of the site that is to serve.
     pub node: String,
+}
+
+/// Makes another host the Primary of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct MoveVolume {
+    /// The volume's name.
+    pub volume: String,
+    /// The new Primary.
+    pub node: String,
+    /// Continue although a verify has found that the copies differ.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
+}
+
+/// Gives one node a block device of a volume, and keeps the volume there.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct AttachVolume {
+    /// The volume's name.
+    pub volume: String,
+    /// The node. The default is the member that receives the request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// A name for the device's user. Repeating a request with the same node and owner changes nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// Continue although the volume has NBD clients, or its copies differ.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
+}
+
+/// Removes the block device of an attached volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct DetachVolume {
+    /// The volume's name.
+    pub volume: String,
+    /// Change nothing unless the attachment is on this node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Change nothing unless the attachment has this owner.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// Fail the device if it is in use.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// Changes the replication rules of a volume with two copies.

@@ -57,6 +57,14 @@ pub enum Note {
     ReadOnlyOverNetwork { volume: String },
     #[error("the address {vip} is on {node}")]
     AddressStarted { vip: String, node: String },
+    #[error("removed the mount of {volume} at {directory}; the file system stays on the volume")]
+    MountRemoved { volume: String, directory: String },
+    #[error("removed the address {vip} from {volume}")]
+    AddressRemoved { volume: String, vip: String },
+    #[error("attached {volume} on {node}")]
+    Attached { volume: String, node: String },
+    #[error("detached {volume} from {node}")]
+    Detached { volume: String, node: String },
     #[error("saved the options of {volume}, which its nodes now apply")]
     OptionsSaved { volume: String },
     #[error("saved the labels of {volume}")]

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, ValueHint};
 
 use super::flags::{ChangeFlags, SnapshotFlags, VolumeFlags};
@@ -76,6 +77,32 @@ pub struct NewCopyArguments {
     pub(super) address: Option<SocketAddr>,
 }
 
+/// The options of `volume set` for the mount and the virtual IP.
+#[derive(Clone, Debug, Args)]
+pub struct ServiceArguments {
+    /// Keep a file system on the volume mounted at this directory on the Primary
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, value_parser = NonEmptyStringValueParser::new())]
+    pub(super) mount: Option<String>,
+    /// The file system for --mount; by default what the volume has, or ext4 for --mkfs
+    #[arg(long, value_parser = ["ext4", "xfs"], requires = "mount")]
+    pub(super) fs: Option<String>,
+    /// Create the file system for --mount if the volume is blank
+    #[arg(long, requires = "mount")]
+    pub(super) mkfs: bool,
+    /// Stop mounting the volume; its file system stays
+    #[arg(long, conflicts_with = "mount")]
+    pub(super) no_mount: bool,
+    /// A virtual IP that follows the Primary
+    #[arg(long, value_name = "ADDRESS", value_parser = NonEmptyStringValueParser::new())]
+    pub(super) vip: Option<String>,
+    /// Remove the virtual IP
+    #[arg(long, conflicts_with = "vip")]
+    pub(super) no_vip: bool,
+    /// Add or remove the mount although the volume is in use
+    #[arg(long)]
+    pub(super) force: bool,
+}
+
 /// The subcommands of `volume`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum VolumeArguments {
@@ -112,16 +139,63 @@ pub enum VolumeArguments {
         #[command(flatten)]
         format: Format,
     },
-    /// Change options of a volume; an empty value restores the default
+    /// Change options of a volume, or add or remove its mount or virtual IP
     Set {
         /// Name of the volume
         name: String,
-        /// Options of a .res file, such as c-max-rate=500M
-        #[arg(value_name = "OPTION=VALUE", value_parser = parse_option, required_unless_present = "labels")]
+        /// Options of a .res file, such as c-max-rate=500M; an empty value restores the default
+        #[arg(value_name = "OPTION=VALUE", value_parser = parse_option)]
+        #[arg(required_unless_present_any = ["labels", "mount", "no_mount", "vip", "no_vip"])]
         options: Vec<(String, String)>,
         /// Set a label, or remove it with an empty value
         #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_label)]
         labels: Vec<(String, String)>,
+        #[command(flatten)]
+        services: ServiceArguments,
+        #[command(flatten)]
+        flags: VolumeFlags,
+    },
+    /// Give one node a block device of a volume, and print its path
+    Attach {
+        /// Name of the volume
+        name: String,
+        /// The node that gets the device; by default this one
+        #[arg(long)]
+        node: Option<String>,
+        /// A name for the user of the device, which refusals and `volume show` print
+        #[arg(long, value_name = "TEXT")]
+        owner: Option<String>,
+        /// Continue although the volume has NBD clients, or its copies differ
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        flags: VolumeFlags,
+    },
+    /// Remove the block device of an attached volume
+    Detach {
+        /// Name of the volume
+        name: String,
+        /// Change nothing unless the volume is attached on this node
+        #[arg(long, value_name = "NODE")]
+        from: Option<String>,
+        /// Change nothing unless the volume is attached for this owner
+        #[arg(long, value_name = "TEXT")]
+        owner: Option<String>,
+        /// Fail the device if it is in use
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        flags: VolumeFlags,
+    },
+    /// Make another host the Primary of a volume, and move its services there
+    Move {
+        /// Name of the volume
+        name: String,
+        /// The new Primary
+        node: String,
+        /// Continue although a verify has found that the copies differ
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         flags: VolumeFlags,
     },

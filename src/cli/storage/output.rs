@@ -8,7 +8,7 @@ use crate::api::view::{
     CopyView, ExportView, List, OperationView, PoolKind, PoolView, ScheduleView, SnapshotView, UserKind, UserView,
     VolumeView,
 };
-use crate::api::{ApiError, OperationQuery, Reply, Request};
+use crate::api::{Action, ApiError, OperationQuery, Reply, Request};
 use crate::cli::language::translated;
 use crate::cluster::catalog::{format_interval, format_size};
 use crate::io::date::date;
@@ -21,6 +21,13 @@ const NONE: &str = "-";
 pub(super) fn print_reply(request: &Request, reply: &Reply, format: Format) -> u8 {
     match (request, reply) {
         (_, Reply::Change(change)) if format.json => print_json(change),
+        // Standard output has only the path, for scripts.
+        (Request::Change { action, options }, Reply::Change(change))
+            if matches!(**action, Action::AttachVolume(_)) && !options.no_wait =>
+        {
+            change.lines().for_each(|line| remark!("{line}"));
+            change.volume.iter().filter_map(|it| it.attachment.as_ref()?.device.as_ref()).for_each(|it| emit!("{it}"));
+        }
         (_, Reply::Change(change)) => change.lines().for_each(|line| tell!("{line}")),
         (Request::Volumes(selection), Reply::Volumes(list)) if selection.name.is_some() => {
             items(list).iter().for_each(|it| print(it, volume, format))
@@ -130,6 +137,10 @@ fn volume(volume: &VolumeView) -> String {
         vec![("size", format_size(volume.size)), ("pool", volume.pool.clone()), ("state", volume.state.to_string())];
     rows.extend(optional.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))));
     rows.extend(volume.network_uris.iter().map(|uri| ("network-uri", uri.clone())));
+    if let Some(attachment) = &volume.attachment {
+        rows.extend([("attached", attachment.node.clone()), ("device", or_none(&attachment.device))]);
+        rows.extend(attachment.owner.clone().map(|owner| ("owner", owner)));
+    }
     rows.extend(volume.id.map(|id| ("id", id.to_string())));
     rows.extend(volume.labels.iter().map(|(name, value)| ("label", format!("{name}={value}"))));
     rows.extend(volume.minimum.map(|minimum| ("minimum", minimum.to_string())));

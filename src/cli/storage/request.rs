@@ -2,7 +2,7 @@
 
 use super::arguments::{
     self, NewCopyArguments, NewVolumeArguments, OperationArguments, OperationId, PoolArguments, ScheduleArguments,
-    SnapshotArguments, SnapshotName, StorageArguments, VolumeArguments,
+    ServiceArguments, SnapshotArguments, SnapshotName, StorageArguments, VolumeArguments,
 };
 use super::flags::Invocation;
 use crate::api::view::{Job, PoolKind};
@@ -40,10 +40,19 @@ fn volume(command: VolumeArguments, force: bool) -> Invocation {
         V::Show { name, format } => {
             Invocation { request: Request::Volumes(build!(Selection { name: Some(name) })), format }
         }
-        V::Set { name, options, labels, flags } => {
+        V::Set { name, options, labels, services, flags } => {
             let (options, labels) = (options.into_iter().collect(), labels.into_iter().collect());
-            flags.invoke(act!(SetVolume { volume: name, options, labels }))
+            let ServiceArguments { mount, fs, mkfs, no_mount, vip, no_vip, force } = services;
+            let (mount, vip) = (no_mount.then(String::new).or(mount), no_vip.then(String::new).or(vip));
+            flags.invoke(act!(SetVolume { volume: name, options, labels, mount, fs, mkfs, vip, force }))
         }
+        V::Attach { name, node, owner, force, flags } => {
+            flags.invoke(act!(AttachVolume { volume: name, node, owner, force }))
+        }
+        V::Detach { name, from: node, owner, force, flags } => {
+            flags.invoke(act!(DetachVolume { volume: name, node, owner, force }))
+        }
+        V::Move { name, node, force, flags } => flags.invoke(act!(MoveVolume { volume: name, node, force })),
         V::Grow { name, size, flags } => flags.invoke(act!(GrowVolume { volume: name, size })),
         V::Delete { name, keep_disks, if_exists, flags, .. } => {
             flags.invoke(act!(DeleteVolume { volume: name, keep_disks, force })).if_exists(if_exists)

@@ -209,7 +209,13 @@ pub(in crate::daemon) async fn offers(
     calls.join_all().await.into_iter().map(|(offer, node)| (node, offer)).collect()
 }
 
-async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option<String>) -> NodeOffer {
+/// Like [`offers`], for one node.
+pub(in crate::daemon) async fn offer(
+    manager: &Manager,
+    node: &str,
+    needs: Option<Needs>,
+    pool: Option<String>,
+) -> NodeOffer {
     let mut offer = NodeOffer::default();
     if let Some(needs) = needs {
         match member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await {

@@ -34,12 +34,16 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest number of users that a message names.
 const NAMED_MAX: usize = 8;
 
-/// A command that replaces or deletes the data of a volume.
+/// A command that can harm the users of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::daemon) enum Action {
     Delete,
     Rollback,
     Restore,
+    /// An attachment or a new mount, which takes the volume from its other writers.
+    NewWriter,
+    /// The removal of the mount.
+    Unmount,
 }
 
 /// What uses a volume on one node, apart from the cluster's own mount. Release 0.2.0 has only the first three fields.
@@ -120,6 +124,10 @@ pub(in crate::daemon) async fn find(node: &Arc<Node>, name: &str) -> Vec<UserVie
         }
     }
     let Some(state) = manager.map(|manager| manager.consensus().latest()) else { return users };
+    let attached = catalog::attachment(&state, name).map(|attachment| &attachment.node);
+    for user in users.iter_mut().filter(|user| user.kind == UserKind::Device && user.node.as_ref() == attached) {
+        user.description = "volume attach".into();
+    }
     for client in state.catalog().volumes.get(name).into_iter().flat_map(|volume| &volume.clients) {
         if !connected.iter().any(|it| it.is_same(client)) {
             users.push(build!(UserView {
@@ -161,10 +169,14 @@ pub(in crate::daemon) async fn check(
     action: Action,
     is_forced: bool,
 ) -> Result<Vec<Warning>, CatalogError> {
+    if let Some(manager) = node.try_manager().filter(|_| action != Action::Unmount) {
+        catalog::check_not_attached(&manager.consensus().latest(), name, |_| true)?;
+    }
     let deadline = Instant::now() + DISCONNECT_TIMEOUT;
     loop {
         let is_last = Instant::now() >= deadline;
-        let users = find(node, name).await;
+        let mut users = find(node, name).await;
+        users.retain(|user| action != Action::NewWriter || !is_export_client(node, name, user));
         // A restore stops nothing, so it would write below the device's page cache.
         let has_device = action == Action::Restore
             && (serves_device(node, name) || users.iter().any(|user| user.kind == UserKind::Device));
@@ -203,12 +215,24 @@ pub(in crate::daemon) async fn check_only_export_clients(
     }
 }
 
+/// Whether a user is the client of an export. The catalog decides whether that goes with a new writer.
+fn is_export_client(node: &Node, name: &str, user: &UserView) -> bool {
+    let state = node.try_manager().map(|manager| manager.consensus().latest());
+    let volume = state.as_ref().and_then(|state| state.catalog().volumes.get(name));
+    volume
+        .zip(user.description.split_once('@'))
+        .is_some_and(|(volume, (client, _))| volume.exports.contains_key(client))
+}
+
 fn judge(name: &str, mut users: Vec<UserView>, action: Action, is_forced: bool) -> Result<Vec<Warning>, CatalogError> {
     // A rollback restarts the services that need the volume, whose processes cannot be distinguished from others on their node.
     let is_service = |it: &&UserView| it.kind == UserKind::Resource && it.description != catalog::mount_service(name);
     let restarted: Vec<_> = users.iter().filter(is_service).map(|user| user.node.clone()).collect();
     users.retain(|user| match user.kind {
         UserKind::Resource => false,
+        // A device that still works is a user by itself.
+        UserKind::Local if action == Action::NewWriter => false,
+        UserKind::Client | UserKind::DisconnectedClient if action == Action::Unmount => false,
         UserKind::Local => action != Action::Rollback || !restarted.contains(&user.node),
         _ => true,
     });

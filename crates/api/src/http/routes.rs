@@ -56,13 +56,20 @@ fn volumes() -> Vec<Route> {
             .optional(&["size", "source", "pool", "nodes", "copies", "multi-copy", "vip", "options", "labels"])
             .local(&["mount", "fs"])
             .options(&["if-not-exists", "snapshot-id"]),
-        change("PATCH", "/v1/volumes/{volume}", A::SetVolume).optional(&["options", "labels"]),
+        change("PATCH", "/v1/volumes/{volume}", A::SetVolume)
+            .optional(&["options", "labels", "vip"])
+            .local(&["mount", "fs", "mkfs", "force"]),
         change("DELETE", "/v1/volumes/{volume}", A::DeleteVolume).optional(&["keep-disks", "force"]),
         change("PUT", "/v1/volumes/{volume}/exports/{client}", A::ExportVolume)
             .optional(&["certificate", "read-only", "shared", "address"])
             // The nodes would take this port from another service.
             .local(&["port"]),
         change("DELETE", "/v1/volumes/{volume}/exports/{client}", A::UnexportVolume),
+        change("POST", "/v1/volumes/{volume}/move", A::MoveVolume).required(&["node"]).optional(&["force"]),
+        change("PUT", "/v1/volumes/{volume}/attachment", A::AttachVolume)
+            .required(&["node"])
+            .optional(&["owner", "force"]),
+        change("DELETE", "/v1/volumes/{volume}/attachment", A::DetachVolume).optional(&["node", "owner", "force"]),
         change("POST", "/v1/volumes/{volume}/grow", A::GrowVolume).required(&["size"]),
         change("POST", "/v1/volumes/{volume}/adopt", A::AdoptVolume).optional(&["pool"]).options(&["if-not-exists"]),
         change("POST", "/v1/volumes/{volume}/convert", A::ConvertVolume).required(&["multi-copy"]),

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 pub use self::cluster::{HealthProblem, HealthStatus, HealthView, MemberView, OperationState, OperationView};
 pub use self::export::ExportView;
 pub use self::pool::{PoolKind, PoolUsage, PoolView};
-pub use self::volume::{CopyView, Job, ScheduleView, SnapshotView, UserKind, UserView, VolumeState, VolumeView};
+pub use self::volume::{
+    AttachmentView, CopyView, Job, ScheduleView, SnapshotView, UserKind, UserView, VolumeState, VolumeView,
+};
 
 /// The reply to a query for several objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

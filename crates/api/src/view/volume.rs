@@ -60,6 +60,9 @@ pub struct VolumeView {
     pub mount: Option<String>,
     /// The virtual IP.
     pub vip: Option<String>,
+    /// The block device for which the volume is reserved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub attachment: Option<AttachmentView>,
     /// The options that differ from the defaults. A secret is masked.
     pub options: BTreeMap<String, String>,
     /// The snapshots, oldest first.
@@ -68,6 +71,23 @@ pub struct VolumeView {
     pub schedules: Vec<ScheduleView>,
     /// Why the last operation was undone, or why a step keeps failing.
     pub problem: Option<String>,
+}
+
+/// The reservation of a volume for a block device on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct AttachmentView {
+    /// The attachment's id. A later attachment has another one, and another device.
+    pub id: Id,
+    /// The node with the device.
+    pub node: String,
+    /// The caller's name for the device's user.
+    pub owner: Option<String>,
+    /// When it was requested, in seconds since 1970.
+    pub since: u64,
+    /// The device's path on the node. Absent until the device exists.
+    pub device: Option<String>,
 }
 
 /// One user of a volume.
@@ -93,7 +113,7 @@ pub enum UserKind {
     Client,
     /// An NBD client that has lost its connection, and may reconnect.
     DisconnectedClient,
-    /// A block device from `attach-device`.
+    /// A block device from `volume attach` or `attach-device`.
     Device,
     /// A process, a mount, a swap area or another device on a block device of the volume.
     Local,

@@ -15,13 +15,11 @@ use super::placement::promotion_ban;
 use super::writers::{Writer, WriterKind, check_new_writer};
 use super::{
     Attachment, CatalogError, DetachRequest, Edit, Failure, NewCopy, NodeOffers, OperationKind, Volume, attachment,
-    copy_set, is_asynchronous, is_in_sync, is_online, pinned_node, plan_add_copy, volume_service,
+    copy_set, has_reached, holder, is_asynchronous, is_in_sync, is_online, pinned_node, plan_add_copy, volume_service,
 };
 use crate::scheduler::effective;
 use crate::state::ClusterState;
 use crate::state::timeline::StorageKind;
-use crate::status::code;
-use shimai_model::error_kind::ErrorKind;
 
 /// The longest owner: a Kubernetes namespace, a slash and the name of a pod.
 const OWNER_BYTES_MAX: usize = 320;
@@ -114,7 +112,10 @@ pub(super) fn check_can_serve(edit: &Edit<'_>, name: &str, node: &str) -> Result
 }
 
 /// Refuses a change that would take the role from the node of a volume's attachment, if `affects` accepts that node.
-pub(super) fn check_not_attached(
+///
+/// # Errors
+/// The message names the node and the owner.
+pub fn check_not_attached(
     state: &ClusterState,
     name: &str,
     affects: impl FnOnce(&str) -> bool,
@@ -150,12 +151,9 @@ pub fn plan_detach(
 pub fn attachable_epoch(state: &ClusterState, name: &str) -> Option<u64> {
     let node = &attachment(state, name)?.node;
     let service = volume_service(state.configuration()?, name)?;
-    let records = state.status.nodes.get(node)?.history.get(&service)?;
-    let last = records.iter().rfind(|record| record.interval.is_zero()).filter(|record| record.is_answered)?;
-    let is_promoted =
-        matches!((last.operation.as_str(), last.code), ("promote", code::OK) | ("monitor", code::PROMOTED));
+    let is_promoted = has_reached(state, node, &service, "promote");
     let record = state.grants.record(name)?;
-    (is_promoted && super::holder(state, name) == Some(node)).then_some(record.epoch)
+    (is_promoted && holder(state, name) == Some(node)).then_some(record.epoch)
 }
 
 /// Records the device that was created under the grant `epoch`. It has no effect after another grant, or if the attachment has ended.
@@ -231,27 +229,4 @@ pub(super) fn unused_host<'a>(state: &ClusterState, name: &str, volume: &'a Volu
         volume.attachment.as_ref().is_none_or(|it| it.node != **node)
             && set.hosts.get(*node).is_some_and(|host| host.is_diskless && !host.is_leaving)
     })
-}
-
-/// Checks `volume move`, and returns the id of the cluster resource to move. `None` if the node is the Primary already.
-///
-/// # Errors
-/// The volume is attached, or the node cannot become its Primary.
-pub fn check_move(edit: &Edit<'_>, name: &str, node: &str) -> Result<Option<String>, CatalogError> {
-    let volume = edit.catalog.volume(name)?;
-    check_node(edit.state, node)?;
-    if super::holder(edit.state, name) == Some(node) {
-        return Ok(None);
-    }
-    check_not_attached(edit.state, name, |_| true)?;
-    if volume.host(node).is_none() {
-        let message = format!("cannot move {name} to {node}, which has no copy of it; add a copy or a diskless host");
-        return Err(CatalogError::of(ErrorKind::Refused, message).next(format!("volume add-copy {name} {node}")));
-    }
-    check_can_serve(edit, name, node)?;
-    let configuration = edit.configuration();
-    let service = volume_service(&configuration, name).unwrap_or_else(|| name.to_owned());
-    Ok(Some(
-        crate::configuration::tree::root(&configuration.services, &service).map_or(service, |root| root.id.clone()),
-    ))
 }

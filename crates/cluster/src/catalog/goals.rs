@@ -4,9 +4,10 @@
 //! state shows, and the leader commits one for that purpose if no other comes.
 
 use super::create::is_finished;
+use super::moves::is_moving;
 use super::{
     CatalogError, Edit, Goal, MountState, Operation, OperationKind, RequestRecord, Volume, address_service, holder,
-    is_asynchronous, is_filled, is_in_sync, mount_service, volume_service,
+    is_asynchronous, is_filled, is_in_sync, is_running, mount_service, volume_service,
 };
 use crate::scheduler::effective;
 use crate::state::ClusterState;
@@ -49,9 +50,68 @@ pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<R
             holder(state, name).is_some_and(|primary| !is_asynchronous(state, name, primary))
                 && is_served(state, name, volume)
         }
+        Goal::NodeServes if is_moving(state, name) => false,
+        Goal::NodeServes if holder(state, name) != Some(node) => {
+            let message = format!("the scheduler has not made {node} the Primary of {name}, or has not kept it there");
+            return Some(Err(CatalogError::of(ErrorKind::Failed, message).next(format!("why {name}"))));
+        }
+        Goal::NodeServes => is_served(state, name, volume),
+        Goal::Attached => return attach_outcome(name, volume, record),
+        Goal::Detached => return detach_outcome(name, volume, record),
+        Goal::ServicesChanged => return services_outcome(state, name, volume, record),
         Goal::Evacuated { .. } => false,
     };
     is_reached.then_some(Ok(()))
+}
+
+/// The id of what a request that has just been planned waits for.
+pub(super) fn awaited_work(goal: &Goal, volume: &Volume) -> Option<u64> {
+    match goal {
+        Goal::Committed | Goal::Served | Goal::HostReady { .. } => Some(volume.operation.as_ref()?.id),
+        Goal::Attached => Some(volume.attachment.as_ref()?.id),
+        Goal::Detached => Some(volume.attachment.as_ref()?.detach?.id),
+        Goal::ServicesChanged => Some(volume.mount.as_ref()?.check?.id),
+        _ => None,
+    }
+}
+
+/// Why the work of a request has failed, if the volume has recorded that.
+fn failure_of<'a>(volume: &'a Volume, record: &RequestRecord) -> Option<&'a str> {
+    Some(&volume.failure.as_ref().filter(|it| Some(it.operation) == record.work)?.reason)
+}
+
+fn attach_outcome(name: &str, volume: &Volume, record: &RequestRecord) -> Option<Result<(), CatalogError>> {
+    if let Some(attachment) = volume.attachment.as_ref().filter(|it| Some(it.id) == record.work) {
+        return attachment.device.is_some().then_some(Ok(()));
+    }
+    let reason = failure_of(volume, record).unwrap_or("the attachment has ended in the meantime");
+    Some(
+        Err(CatalogError::of(ErrorKind::Failed, format!("cannot attach {name}: {reason}")).next(format!("why {name}"))),
+    )
+}
+
+fn detach_outcome(name: &str, volume: &Volume, record: &RequestRecord) -> Option<Result<(), CatalogError>> {
+    if let Some(reason) = failure_of(volume, record) {
+        let message =
+            format!("cannot detach {name}: {reason}; unmount and close the device, or add --force to fail it");
+        return Some(Err(CatalogError::of(ErrorKind::InUse, message)));
+    }
+    (record.work.is_none() || awaited_work(&record.goal, volume) != record.work).then_some(Ok(()))
+}
+
+fn services_outcome(
+    state: &ClusterState,
+    name: &str,
+    volume: &Volume,
+    record: &RequestRecord,
+) -> Option<Result<(), CatalogError>> {
+    if let Some(reason) = failure_of(volume, record) {
+        return Some(Err(CatalogError::new(reason)));
+    }
+    let is_deleted = |id: &str| state.configuration().is_some_and(|it| effective::primitives(it, id).is_empty());
+    let is_stopping =
+        [mount_service(name), address_service(name)].iter().any(|id| is_deleted(id) && is_running(state, id));
+    (!is_stopping && is_served(state, name, volume)).then_some(Ok(()))
 }
 
 fn failed(message: String) -> Option<Result<(), CatalogError>> {

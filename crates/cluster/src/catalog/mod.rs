@@ -51,7 +51,7 @@ pub use absent_hosts::has_good_copy;
 pub use advance::advance;
 pub use advance_copies::{advance_copies, has_due_copy_changes};
 pub use attachments::{
-    advance_attachments, attachable_epoch, check_move, end_attachment, has_due_attachment_changes, plan_attach,
+    advance_attachments, attachable_epoch, check_not_attached, end_attachment, has_due_attachment_changes, plan_attach,
     plan_detach, record_device, refuse_detach,
 };
 pub use change::{plan_delete, plan_grow, plan_replace, plan_rollback, record_adoption};
@@ -74,7 +74,7 @@ pub use goals::{
 };
 pub use interval::{format_interval, parse_interval};
 pub use labels::change_labels;
-pub use moves::move_objection;
+pub use moves::{check_copies_agree, move_objection, plan_move};
 pub use node_choice::crowded_zone;
 pub use placement::{check_configuration, check_site_is_allowed};
 pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};

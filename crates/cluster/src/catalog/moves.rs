@@ -1,10 +1,61 @@
-//! Refuses a `resource move` that only `volume move-site` can carry out.
+//! Plans `volume move`, and refuses a `resource move` that only `volume move-site` can carry out.
 
-use super::{is_asynchronous, is_in_sync};
+use super::attachments::{check_can_serve, check_not_attached};
+use super::create::check_node;
+use super::{CatalogError, Edit, holder, is_asynchronous, is_in_sync, volume_service};
+use crate::configuration::option_value::quoted;
 use crate::configuration::score::Score;
 use crate::configuration::{Configuration, tree};
 use crate::scheduler::effective;
 use crate::state::ClusterState;
+use crate::state::differences::{VerifyDifferences, reported_differences};
+
+/// Plans `volume move`, as a temporary constraint. It changes nothing if the node is the Primary already.
+///
+/// # Errors
+/// The volume is attached, the node cannot become its Primary, or the copies differ and the move is not forced.
+pub fn plan_move(edit: &mut Edit<'_>, name: &str, node: &str, is_forced: bool) -> Result<(), CatalogError> {
+    let (state, volume) = (edit.state, edit.catalog.volume(name)?);
+    check_node(state, node)?;
+    if holder(state, name) == Some(node) && !is_moving(state, name) {
+        return Ok(());
+    }
+    check_not_attached(state, name, |_| true)?;
+    let Some(root) = root_of(state, name).filter(|_| volume.host(node).is_some()) else {
+        let message = format!("cannot move {name} to {node}, which has no copy of it; add a copy or a diskless host");
+        return Err(CatalogError::new(message).next(format!("volume add-copy {name} {node}")));
+    };
+    check_can_serve(edit, name, node)?;
+    if !is_forced {
+        check_copies_agree(state, name, node)?;
+    }
+    edit.configure(&format!("resource move {root} {} --promoted", quoted(node)), &format!("volume move {name} {node}"))
+}
+
+/// Refuses to make a node the Primary in place of another while a verify has found that the copies differ.
+///
+/// # Errors
+/// The message has the size of the differences.
+pub fn check_copies_agree(state: &ClusterState, name: &str, node: &str) -> Result<(), CatalogError> {
+    let kib = reported_differences(&state.status, name).map(VerifyDifferences::kib).max();
+    let Some((kib, primary)) = kib.zip(holder(state, name).filter(|primary| *primary != node)) else { return Ok(()) };
+    let message = format!(
+        "this would move {name} from {primary} to {node}, but its copies differ in {kib} KiB; repair them first, or add --force"
+    );
+    Err(CatalogError::new(message).next(format!("differences {name}")))
+}
+
+/// Whether the temporary constraint of a move still applies to a volume.
+pub(super) fn is_moving(state: &ClusterState, name: &str) -> bool {
+    let mut locations = state.configuration().into_iter().flat_map(|configuration| &configuration.locations);
+    locations.any(|it| it.is_temporary && root_of(state, name) == Some(&it.service))
+}
+
+/// The id of the clone that runs a volume.
+fn root_of<'a>(state: &'a ClusterState, name: &str) -> Option<&'a String> {
+    let configuration = state.configuration()?;
+    Some(&tree::root(&configuration.services, &volume_service(configuration, name)?)?.id)
+}
 
 /// Why the configuration `after` a move cannot take effect: it would promote a host outside the serving site.
 #[must_use]

@@ -159,9 +159,7 @@ impl Submission {
         let mut record =
             RequestRecord { id: edit.random(), goal: goal.clone(), started: edit.now, ..self.record.clone() };
         if let Some(volume) = record.volume.as_ref().and_then(|name| edit.catalog.volumes.get_mut(name)) {
-            if matches!(goal, Goal::Committed | Goal::Served | Goal::HostReady { .. }) {
-                record.work = volume.operation.as_ref().map(|operation| operation.id);
-            }
+            record.work = super::goals::awaited_work(goal, volume);
             match (self.target, record.object.as_ref().and_then(|name| volume.snapshots.get_mut(name))) {
                 (Target::NewVolume, _) => volume.key = record.key.take(),
                 (Target::NewSnapshot, Some(snapshot)) => {

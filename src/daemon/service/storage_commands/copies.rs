@@ -166,10 +166,14 @@ pub(super) fn plan_add(
     offers: &NodeOffers,
 ) -> Result<u64, CatalogError> {
     let id = catalog::plan_add_copy(edit, name, request, offers)?;
+    check_new_host(edit, name, request).map(|()| id)
+}
+
+pub(super) fn check_new_host(edit: &mut Edit<'_>, name: &str, request: &NewCopy) -> Outcome {
     let mut volume = edit.volume(name)?.clone();
     volume.is_multi_copy = volume.will_be_multi_copy();
     definition::check_address_family(edit.state, name, &volume, request)?;
-    definition::check(name, &volume).map(|()| id).map_err(|error| error.next(format!("volume show {name}")))
+    definition::check(name, &volume).map_err(|error| error.next(format!("volume show {name}")))
 }
 
 fn goal_of(request: &NewCopy) -> Goal {

@@ -9,6 +9,7 @@
 //!
 //! Not here: the decisions (`cluster::catalog`), and the work on the nodes (`volumes`, `pools`, `snapshots`).
 
+mod attachment;
 mod context;
 mod copies;
 mod evacuation;
@@ -16,6 +17,7 @@ mod export;
 mod pool;
 mod repetition;
 mod schedule;
+mod services;
 mod snapshot;
 mod volume;
 mod wait;
@@ -95,6 +97,9 @@ pub(in crate::daemon) fn check_departure(
     node: &str,
     is_forced: bool,
 ) -> Result<Vec<String>, CatalogError> {
+    for name in state.catalog().volumes.keys().filter(|_| !is_forced) {
+        catalog::check_not_attached(state, name, |attached| attached == node)?;
+    }
     let mut notes = Vec::new();
     for (name, volume) in state.catalog().volumes.iter().filter(|(_, volume)| volume.copies.contains_key(node)) {
         if !is_forced && !volume.copies.keys().any(|other| other != node && catalog::is_in_sync(state, name, other)) {

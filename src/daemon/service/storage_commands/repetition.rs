@@ -104,7 +104,8 @@ fn deletes(action: &Action) -> bool {
     use Action as A;
     matches!(
         action,
-        A::DeletePool(_)
+        A::DetachVolume(_)
+            | A::DeletePool(_)
             | A::UnexportVolume(_)
             | A::DeleteVolume(_)
             | A::DeleteSnapshot(_)

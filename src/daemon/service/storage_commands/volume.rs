@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::context::Context;
+use super::services;
 use super::wait::{Waiter, pending_removal};
 use super::warnings::PlacementCheck;
 use crate::api::action::{CreateVolume, SetVolume};
@@ -40,6 +41,9 @@ pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action:
         Action::AddCopy(request) => run.add_copy(&released::new_copy(request)).await?,
         Action::RemoveCopy(request) => run.remove_copy(&request.node).await?,
         Action::MoveSite(request) => run.move_site(&request.node).await?,
+        Action::MoveVolume(request) => run.move_primary(request).await?,
+        Action::AttachVolume(request) => run.attach(request).await?,
+        Action::DetachVolume(request) => run.detach(request).await?,
         Action::ConvertVolume(request) => run.convert(request.multi_copy).await?,
         Action::AdoptVolume(request) => run.adopt(request.pool.as_deref()).await?,
         _ => return Err(CatalogError::of(ErrorKind::Unsupported, "this version does not support the request")),
@@ -207,14 +211,23 @@ impl<'a> Run<'a> {
             if rebuilds {
                 edit.require_copies_level();
             }
-            Ok(rebuilds && sites.len() > 1)
+            Ok((rebuilds && sites.len() > 1, services::plan(edit, request)?))
         };
-        let cannot_rebuild = self.context.commit(Goal::Saved, change).await?;
-        self.context.note(match (self.context.has_changed(), options.is_empty()) {
-            (false, _) => Note::Unchanged,
-            (true, true) => Note::LabelsSaved { volume: name.into() },
-            (true, false) => Note::OptionsSaved { volume: name.into() },
-        });
+        let changes_services = services::are_named(request);
+        if changes_services {
+            self.check_services(request).await?;
+        }
+        let goal = if changes_services { Goal::ServicesChanged } else { Goal::Saved };
+        let (cannot_rebuild, check) = self.context.commit(goal, change).await?;
+        match (self.context.has_changed(), options.is_empty()) {
+            (false, _) => self.context.note(Note::Unchanged),
+            (true, true) if request.labels.is_empty() => {}
+            (true, true) => self.context.note(Note::LabelsSaved { volume: name.into() }),
+            (true, false) => self.context.note(Note::OptionsSaved { volume: name.into() }),
+        }
+        if changes_services {
+            self.finish_services(check).await?;
+        }
         if cannot_rebuild {
             self.context.warn(Warning::RebuildHasNoEffect { volume: name.into() });
         }
@@ -329,7 +342,7 @@ impl<'a> Run<'a> {
     }
 
     /// Refuses the command while the volume has users, or warns about them if it is forced.
-    async fn check_users(&self, action: users::Action, is_forced: bool) -> Result<(), CatalogError> {
+    pub(super) async fn check_users(&self, action: users::Action, is_forced: bool) -> Result<(), CatalogError> {
         for warning in users::check(self.waiter.node, self.waiter.name, action, is_forced).await? {
             self.context.warn(warning);
         }
@@ -362,6 +375,18 @@ impl<'a> Run<'a> {
             volume.copies.get(node)?.disk.pool.clone().or_else(|| needs_new_disks.then(|| volume.pool.clone()))
         };
         Ok(probe::offers(&self.manager, &self.waiter.before, None, pool_on).await)
+    }
+
+    /// Waits until the request that has just been committed reaches its goal. `work` is what it has planned.
+    pub(super) async fn until_goal(
+        &self,
+        goal: Goal,
+        work: Option<u64>,
+        activity: String,
+    ) -> Result<Arc<ClusterState>, CatalogError> {
+        let mut record = self.context.submission.record.clone();
+        (record.id, record.goal, record.work) = (self.context.record().unwrap_or_default(), goal, work);
+        self.waiter.until_request_ends(&record, &activity).await
     }
 
     /// Waits for an operation that has just been planned. If it is undone, also waits until its new disks are gone.
@@ -405,7 +430,7 @@ impl<'a> Run<'a> {
 /// Refuses a mount point above or below that of another volume. `others` has the name and mount point of each.
 ///
 /// Volumes start and move independently. Mounting the outer one would hide the inner one, and stopping it would unmount both.
-fn check_not_nested<'a>(
+pub(super) fn check_not_nested<'a>(
     directory: &str,
     others: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<(), CatalogError> {

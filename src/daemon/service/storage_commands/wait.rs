@@ -234,6 +234,45 @@ impl Waiter<'_> {
         .await
     }
 
+    /// Waits for the result of a request. The catalog lacks its record while a member runs release 0.2.0.
+    pub(super) async fn until_request_ends(
+        &self,
+        record: &catalog::RequestRecord,
+        activity: &str,
+    ) -> Result<Arc<ClusterState>, CatalogError> {
+        self.until(|state| {
+            if let Some(result) = catalog::request_outcome(state, state.catalog().request(record.id).unwrap_or(record))
+            {
+                return result.map(|()| None);
+            }
+            let volume = state.catalog().volume(self.name)?;
+            // The node of an attachment reports the result itself.
+            if !matches!(record.goal, catalog::Goal::Attached | catalog::Goal::Detached) {
+                self.check_start(state, volume)?;
+                self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote"))?;
+            }
+            let primary = catalog::holder(state, self.name).map(str::to_owned);
+            let is_formatting = volume.mount.as_ref().is_some_and(|mount| mount.state == MountState::Unformatted);
+            pending(activity.to_owned(), &primary, is_formatting && primary.is_some())
+        })
+        .await
+    }
+
+    /// Waits a limited time for the removal of the diskless host that an attachment has left, so that the next command finds the
+    /// volume idle.
+    pub(super) async fn until_unused_host_is_removed(&self, node: &str) {
+        let name = self.name;
+        let check = |state: &ClusterState| {
+            let volume = state.catalog().volume(name)?;
+            match volume.temporary_hosts.contains(node) && volume.attachment.is_none() {
+                true => pending(format!("removing {node} from {name}"), [], false),
+                false => Ok(None),
+            }
+        };
+        // The change itself has succeeded, whatever ends this wait.
+        let _ = timeout(SYNC_TIMEOUT, self.until(check)).await;
+    }
+
     /// Waits until a host that is leaving has been removed.
     pub(super) async fn until_host_is_removed(&self, node: &str) -> Result<Arc<ClusterState>, CatalogError> {
         let name = self.name;

@@ -34,7 +34,7 @@ pub struct RequestRecord {
     pub caller: String,
     /// The idempotency key, unless a new volume or snapshot has it.
     pub key: Option<RequestKey>,
-    /// The id of the volume's operation, or of the snapshot, that the request waits for.
+    /// The id of what the request waits for, such as the volume's operation or the snapshot.
     pub work: Option<u64>,
     /// What ends the request.
     pub goal: Goal,
@@ -69,6 +69,14 @@ pub enum Goal {
     HostRemoved,
     /// The Primary is in the site of the host.
     SiteServes,
+    /// The host is the Primary, and runs the volume's mount and address.
+    NodeServes,
+    /// The attachment has its device.
+    Attached,
+    /// The attachment has ended.
+    Detached,
+    /// The volume's mount and address run if it has them, and have stopped otherwise.
+    ServicesChanged,
     /// The daemon that moves the node's copies has recorded the end.
     Evacuated {
         /// The member that moves them.

@@ -1,0 +1,83 @@
+//! The commands that choose the Primary of a volume: `volume attach`, `volume detach` and `volume move`.
+
+use tokio::time::Instant;
+
+use super::copies::check_new_host;
+use super::volume::{Outcome, Run};
+use crate::api::action::{AttachVolume, DetachVolume, MoveVolume};
+use crate::api::{Note, build};
+use crate::cluster::catalog::{self, Edit, Goal, NewCopy, NodeOffers};
+use crate::cluster::status::Timestamp;
+use crate::daemon::storage::probe::{self, Needs};
+use crate::daemon::storage::users;
+use crate::manager::Manager;
+
+impl Run<'_> {
+    pub(super) async fn attach(&self, request: &AttachVolume) -> Outcome {
+        let (name, node) = (self.waiter.name, request.node.as_deref().unwrap_or_else(|| self.context.node.name()));
+        let plan = |edit: &mut Edit<'_>, offers: &NodeOffers| {
+            let is_new_host = edit.volume(name)?.host(node).is_none();
+            let id = catalog::plan_attach(edit, name, (node, request.owner.as_deref()), offers)?;
+            if is_new_host {
+                check_new_host(edit, name, &build!(NewCopy { node: node.into() }))?;
+            }
+            if !request.force {
+                catalog::check_copies_agree(edit.state, name, node)?;
+            }
+            Ok(id)
+        };
+        // No node is asked before the previous attachment has ended, because its node may be dead.
+        let since = Instant::now();
+        let state = loop {
+            let state = self.manager.writable_state().await?;
+            let trial = plan(&mut Edit::new(&state, Timestamp::default(), 0), &NodeOffers::new());
+            match trial {
+                Ok(_) => break state,
+                Err(error) => Manager::wait_if_transient(error, since).await?,
+            }
+        };
+        let (volume, mut offers) = (state.catalog().volume(name)?, NodeOffers::new());
+        if volume.attachment.is_none() {
+            self.check_users(users::Action::NewWriter, request.force).await?;
+        }
+        if volume.host(node).is_none() {
+            let needs = Needs::of_new_host(name, volume, None, false);
+            offers.insert(node.into(), probe::offer(&self.manager, node, Some(needs), None).await);
+        }
+        let id = self.context.commit(Goal::Attached, |edit| plan(edit, &offers)).await?;
+        let after = self.until_goal(Goal::Attached, Some(id), format!("attaching {name} on {node}")).await?;
+        if !volume.is_multi_copy && after.catalog().volume(name)?.is_multi_copy {
+            self.context.note(Note::ConvertedToMultiCopy { volume: name.into() });
+        }
+        self.context.note(match self.context.has_changed() {
+            true => Note::Attached { volume: name.into(), node: node.into() },
+            false => Note::Unchanged,
+        });
+        Ok(())
+    }
+
+    pub(super) async fn detach(&self, request: &DetachVolume) -> Outcome {
+        let (name, only) = (self.waiter.name, (request.node.as_deref(), request.owner.as_deref()));
+        let planned = self.context.commit(Goal::Detached, |edit| catalog::plan_detach(edit, name, only, request.force));
+        let Some(attachment) = planned.await? else {
+            self.context.note(Note::Unchanged);
+            return Ok(());
+        };
+        let (node, work) = (attachment.node, attachment.detach.map(|it| it.id));
+        self.until_goal(Goal::Detached, work, format!("detaching {name} from {node}")).await?;
+        self.waiter.until_unused_host_is_removed(&node).await;
+        self.context.note(Note::Detached { volume: name.into(), node });
+        Ok(())
+    }
+
+    pub(super) async fn move_primary(&self, request: &MoveVolume) -> Outcome {
+        let (name, node) = (self.waiter.name, &request.node);
+        self.context.commit(Goal::NodeServes, |edit| catalog::plan_move(edit, name, node, request.force)).await?;
+        let state = self.until_goal(Goal::NodeServes, None, format!("moving {name} to {node}")).await?;
+        if !self.context.has_changed() {
+            self.context.note(Note::Unchanged);
+        }
+        self.note_where_served(&state, state.catalog().volume(name)?).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,81 @@
+//! The part of `volume set` that adds or removes the mount and the virtual IP.
+
+use super::volume::{Outcome, Run, check_not_nested};
+use crate::api::action::SetVolume;
+use crate::api::{Note, Warning};
+use crate::cluster::catalog::{self, CatalogError, Edit, Goal};
+use crate::cluster::status::Timestamp;
+use crate::daemon::storage::probe::{self, Needs};
+use crate::daemon::storage::users;
+
+/// Whether the request concerns the mount or the virtual IP.
+pub(super) fn are_named(request: &SetVolume) -> bool {
+    request.mount.is_some() || request.vip.is_some()
+}
+
+/// Plans the changes of the mount and the virtual IP. Returns the id under which the volume records the failure of a new mount.
+pub(super) fn plan(edit: &mut Edit<'_>, request: &SetVolume) -> Result<Option<u64>, CatalogError> {
+    let name = &request.volume;
+    if let Some(vip) = request.vip.as_deref() {
+        catalog::plan_address(edit, name, Some(vip).filter(|vip| !vip.is_empty()))?;
+    }
+    match request.mount.as_deref() {
+        None | Some("") if request.fs.is_some() || request.mkfs => {
+            Err(CatalogError::usage("--fs and --mkfs need --mount DIR"))
+        }
+        None => Ok(None),
+        Some("") => catalog::plan_unmount(edit, name).map(|()| None),
+        Some(directory) => {
+            let id = catalog::plan_mount(edit, name, (directory, request.fs.as_deref()), request.mkfs)?;
+            let others = edit.catalog.volumes.iter().filter(|(other, _)| *other != name);
+            let others = others.filter_map(|(name, it)| Some((name.as_str(), it.mount.as_ref()?.directory.as_str())));
+            check_not_nested(directory, others).map(|()| id)
+        }
+    }
+}
+
+impl Run<'_> {
+    /// Asks the volume's hosts whether they can run the new services, and whether the change would harm a user.
+    pub(super) async fn check_services(&self, request: &SetVolume) -> Outcome {
+        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let mut trial = Edit::new(before, Timestamp::default(), 0);
+        plan(&mut trial, request)?;
+        let (old, mut added) = (before.catalog().volume(name)?, trial.volume(name)?.clone());
+        match (&old.mount, &added.mount) {
+            (None, Some(_)) => self.check_users(users::Action::NewWriter, request.force).await?,
+            (Some(_), None) => self.check_users(users::Action::Unmount, request.force).await?,
+            _ => added.mount = None,
+        }
+        added.vip.take_if(|_| old.vip.is_some());
+        let may_serve =
+            |node: &&String| catalog::is_online(before, node) && !catalog::is_asynchronous(before, name, node);
+        let hosts: Vec<&String> = old.hosts().map(|(node, _)| node).filter(may_serve).collect();
+        for node in hosts {
+            probe::offer(&self.manager, node, Some(Needs::of(name, &added)), None)
+                .await
+                .objection
+                .map_or(Ok(()), Err)?;
+            if let Some(directory) = added.mount.as_ref().map(|mount| mount.directory.clone())
+                && probe::has_files_in(&self.manager, node, &directory).await
+            {
+                self.context.warn(Warning::FilesHidden { directory, node: node.clone(), volume: name.into() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the new services run and the old ones have stopped. `check` is the result of [`plan`].
+    pub(super) async fn finish_services(&self, check: Option<u64>) -> Outcome {
+        let name = self.waiter.name;
+        let state = self.until_goal(Goal::ServicesChanged, check, format!("changing the services of {name}")).await?;
+        let (old, new) = (self.waiter.before.catalog().volume(name)?, state.catalog().volume(name)?);
+        if let Some(mount) = old.mount.as_ref().filter(|_| new.mount.is_none()) {
+            self.context.note(Note::MountRemoved { volume: name.into(), directory: mount.directory.clone() });
+        }
+        if let Some(vip) = old.vip.clone().filter(|_| new.vip.is_none()) {
+            self.context.note(Note::AddressRemoved { volume: name.into(), vip });
+        }
+        self.note_where_served(&state, new).await;
+        Ok(())
+    }
+}
