@@ -15,6 +15,7 @@ mod advice;
 mod agent_output;
 mod agents;
 mod alerts;
+mod attachments;
 mod commands;
 mod copies;
 mod copy_commands;
