@@ -160,6 +160,16 @@ pub enum Warning {
     #[error("WARNING: rebuild-after has no effect while {volume} has several sites")]
     RebuildHasNoEffect { volume: String },
     #[error(
+        "WARNING: {volume} lacks a copy until the one on {node} catches up, which begins when that node and its disk are back"
+    )]
+    CopyAbsent { volume: String, node: String },
+    #[error(
+        "WARNING: {volume} has only one copy, which is lost with its disk; `shimai volume add-copy {volume} NODE` adds another"
+    )]
+    SingleCopy { volume: String },
+    #[error("WARNING: the copies of {volume} on {} are in the zone {zone}, and another zone has none; `shimai volume replace-copy` moves one", .nodes.join(", "))]
+    ZoneShared { volume: String, zone: String, nodes: Vec<String> },
+    #[error(
         "WARNING: the copy on {node} is not in sync; check that TCP port {port} is open between the nodes, and run `shimai why {volume}` there"
     )]
     CopyNotInSync { node: String, port: u16, volume: String },

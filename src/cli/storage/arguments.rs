@@ -46,7 +46,7 @@ pub struct NewVolumeArguments {
     /// The number of copies, from 1 to 5; by default 2, or one on each of --nodes
     #[arg(long, value_name = "N")]
     pub(super) copies: Option<usize>,
-    /// The nodes for the copies; by default those with the most free space
+    /// The nodes for the copies; by default those in different zones with the most free space
     #[arg(long, value_delimiter = ',', value_name = "A,B")]
     pub(super) nodes: Vec<String>,
     /// Keep a file system on the volume mounted at this directory on the Primary

@@ -375,7 +375,10 @@ fn mount_point(text: &str) -> Result<String, CatalogError> {
 }
 
 /// The number of copies that a request asks for.
-pub(super) fn copy_count(request: &NewVolume) -> Result<usize, CatalogError> {
+///
+/// # Errors
+/// The number is out of range, or does not fit the named nodes.
+pub fn copy_count(request: &NewVolume) -> Result<usize, CatalogError> {
     let (named, different) = (request.nodes.len(), BTreeSet::from_iter(&request.nodes).len());
     // One node in `--nodes` may be a mistake, so a single copy needs a second option.
     let copies = request.copies.unwrap_or(if request.is_multi_copy && named == 1 { 1 } else { different.max(PAIR) });

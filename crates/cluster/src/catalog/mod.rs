@@ -66,7 +66,7 @@ pub use copy_health::has_lost_disk;
 pub use copy_set::{
     QUORUM_OPTIONS, check_quorum_options, is_filled, is_leaving, is_multi_copy_option, serving_site, site_sizes,
 };
-pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, plan_create};
+pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, copy_count, plan_create};
 pub use edit::Edit;
 pub use exports::{NewExport, export_volume, unexport_volume};
 pub use goals::{

@@ -20,6 +20,11 @@ impl Run<'_> {
         } else {
             self.context.commit(goal_of(request), |_| Ok(())).await?;
         }
+        let state = self.manager.consensus().latest();
+        if !was_multi_copy && state.catalog().volume(name)?.is_multi_copy {
+            self.context.note(Note::ConvertedToMultiCopy { volume: name.into() });
+        }
+        super::warnings::warn_of_shared_zone(self.context, &state, name);
         if catalog::holder(before, name).is_none() {
             self.context.note(Note::HostAwaitsPrimary { node: node.clone(), volume: name.into() });
             return Ok(());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::context::Context;
 use super::services;
 use super::wait::{Waiter, pending_removal};
-use super::warnings::PlacementCheck;
+use super::warnings::{PlacementCheck, warn_of_absent_copies, warn_of_shared_zone};
 use crate::api::action::{CreateVolume, SetVolume};
 use crate::api::{Action, ErrorKind, Note, Warning};
 use crate::cluster::catalog::{
@@ -48,6 +48,7 @@ pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action:
         Action::AdoptVolume(request) => run.adopt(request.pool.as_deref()).await?,
         _ => return Err(CatalogError::of(ErrorKind::Unsupported, "this version does not support the request")),
     }
+    warn_of_absent_copies(context, &manager.consensus().latest(), name);
     if let Some(placement) = placement {
         placement.warn(context, manager).await;
     }
@@ -113,10 +114,10 @@ impl<'a> Run<'a> {
             }
             definition::apply_options(&mut volume, &request.options)?;
             definition::check(name, &volume)?;
-            catalog::check_quorum_options(name, &volume, &[(request.copies.unwrap_or(request.nodes.len()), 0)])
-                .map(|()| volume)
+            catalog::check_quorum_options(name, &volume, &[(catalog::copy_count(request)?, 0)]).map(|()| volume)
         };
         let volume = checked(&Edit::new(before, Timestamp::default(), 0))?;
+        self.check_clone_can_grow(request, origin, &volume).await?;
         let is_candidate = |node: &str| request.nodes.is_empty() || request.nodes.iter().any(|it| it == node);
         let pool_on = |node: &str| is_candidate(node).then(|| volume.pool.clone());
         let offers = probe::offers(&self.manager, before, Some(&Needs::of(name, &volume)), pool_on).await;
@@ -131,10 +132,14 @@ impl<'a> Run<'a> {
         };
         let (id, targets) = self.context.commit(Goal::Served, plan).await?;
         self.finish(id, &OperationKind::Create).await?;
-        let state = self.waiter.until_served(false).await?;
+        let state = self.waiter.until_served(true).await?;
         let volume = state.catalog().volume(name)?;
         let nodes = volume.copies.keys().cloned().collect();
         self.context.note(Note::VolumeCreated { volume: name.into(), size: volume.size, nodes });
+        if volume.copies.len() == 1 {
+            self.context.warn(Warning::SingleCopy { volume: name.into() });
+        }
+        warn_of_shared_zone(self.context, &state, name);
         match without_growth {
             Some(node) if request.fs != wanted.fs => self.context.note(Note::XfsChosen { node }),
             Some(node) => self.context.warn(Warning::FileSystemCannotGrow { node }),
@@ -145,16 +150,34 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
+    fn online_candidates(&self, request: &NewVolume) -> Vec<&String> {
+        let (before, is_wanted) =
+            (&self.waiter.before, |node: &&String| request.nodes.is_empty() || request.nodes.contains(node));
+        before.members.keys().filter(is_wanted).filter(|node| catalog::is_online(before, node)).collect()
+    }
+
+    /// Fails if a mounted clone is larger than its snapshot, and a node could not grow its file system.
+    async fn check_clone_can_grow(&self, request: &NewVolume, origin: Origin<'_>, clone: &Volume) -> Outcome {
+        let Origin::Snapshot { volume, snapshot } = origin else { return Ok(()) };
+        let snapshot = self.waiter.before.catalog().volume(volume)?.snapshots.get(snapshot);
+        if snapshot.is_none_or(|it| it.size == clone.size) || clone.mount.as_ref().is_none_or(|it| it.fs != "ext4") {
+            return Ok(());
+        }
+        match probe::file_system_support(&self.manager, &self.online_candidates(request)).await.without_ext4_growth {
+            Some(node) => Err(CatalogError::new(format!(
+                "a mounted ext4 file system grows only with CAP_SYS_RESOURCE, which shimaid on {node} lacks; give it that capability, or omit --size or --mount"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Chooses XFS in place of the default if ext4 could not grow while it is mounted. Returns the node where it could not.
     async fn choose_file_system(&self, request: &mut NewVolume, origin: Origin<'_>) -> Option<String> {
         let before = &self.waiter.before;
         if request.mount.is_none() || request.fs.as_deref() == Some("xfs") || !matches!(origin, Origin::Blank { .. }) {
             return None;
         }
-        let is_candidate = |node: &&String| request.nodes.is_empty() || request.nodes.contains(node);
-        let nodes: Vec<_> =
-            before.members.keys().filter(is_candidate).filter(|node| catalog::is_online(before, node)).collect();
-        let support = probe::file_system_support(&self.manager, &nodes).await;
+        let support = probe::file_system_support(&self.manager, &self.online_candidates(request)).await;
         let node = support.without_ext4_growth?;
         let mut xfs = request.clone();
         xfs.fs = Some("xfs".into());

@@ -179,6 +179,7 @@ impl Waiter<'_> {
             let nodes = volume.into_iter().flat_map(|volume| volume.copies.keys());
             let is_awaited = |node: &&String| {
                 !resync_targets.contains(node)
+                    && volume.is_some_and(|volume| !volume.is_unprepared(node))
                     && catalog::is_online(state, node)
                     && !catalog::is_asynchronous(state, name, node)
             };
@@ -468,7 +469,11 @@ fn operation_progress(name: &str, operation: &Operation) -> Check {
         };
         return pending(activity, at(Stage::Prepared), false);
     }
-    let activity = match operation.nodes.values().any(|it| matches!(it.source, Source::Snapshot { .. })) {
+    let activity = match operation
+        .nodes
+        .values()
+        .any(|it| matches!(it.source, Source::Snapshot { .. } | Source::RemoteSnapshot { .. }))
+    {
         true => format!("copying the snapshot to the new disks of {name}"),
         false => format!("allocating the disks of {name}"),
     };

@@ -76,3 +76,18 @@ pub(super) fn warn_of_hazards(context: &Context, hazards: Vec<Hazard>) {
         context.warn(Warning::PoolHazard { hazard: hazard.id.into(), description: hazard.sentence });
     }
 }
+
+/// Warns of the copies that a command has left out.
+pub(super) fn warn_of_absent_copies(context: &Context, state: &ClusterState, name: &str) {
+    let Some(volume) = state.catalog().volumes.get(name) else { return };
+    for node in volume.copies.keys().filter(|node| volume.is_unprepared(node)) {
+        context.warn(Warning::CopyAbsent { volume: name.into(), node: node.clone() });
+    }
+}
+
+/// Warns if the copies of a volume could be spread over more zones.
+pub(super) fn warn_of_shared_zone(context: &Context, state: &ClusterState, name: &str) {
+    if let Some((zone, nodes)) = catalog::crowded_zone(state, name) {
+        context.warn(Warning::ZoneShared { volume: name.into(), zone, nodes });
+    }
+}
