@@ -3,7 +3,7 @@
 //! The node without a disk still knows the generations of the disk that it had. Both nodes run [`freshness`] on that record and
 //! on the attached disk's tuple, so they get the same result.
 //!
-//! Not here: who sends the record, and which disk state follows (`replica::state::stale`).
+//! Not here: who sends the record, and which disk state follows (`replica::rules::pair::stale_disk`).
 
 use super::compare::compare;
 use super::rules::Strategy;

@@ -6,7 +6,7 @@ use super::admin::handler::Handler;
 use super::admin::refusal::Refusal;
 use super::event::RememberedSizes;
 use super::lease::in_sync_set::LostCopy;
-use super::split_brain::snapshot::StoreOperation;
+use super::undo::snapshot::StoreOperation;
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::{CommandId, HandlerId, RequestId, SocketId, Ticket};
 

@@ -8,7 +8,7 @@ use super::admin::handler::Handler;
 use super::lease::cluster_handshake::Expectation;
 use super::lease::reply_gate::Grant;
 use super::settings::{PeerSettings, VolumeSettings};
-use super::split_brain::snapshot::FoundSnapshot;
+use super::undo::snapshot::FoundSnapshot;
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::{CheckpointId, CommandId, HandlerId, RequestId, SocketId, Ticket};
 use crate::model::units::{Sector, SectorRange};

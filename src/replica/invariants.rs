@@ -3,7 +3,7 @@
 
 use super::Resource;
 use super::request::Local;
-use super::verify::is_verify;
+use super::rules::pair::verify::is_verify;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
 impl Resource {

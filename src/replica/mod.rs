@@ -50,7 +50,6 @@ mod dispatch;
 mod index;
 mod invariants;
 mod lease;
-mod multi_copy;
 mod node_set;
 mod output;
 mod peer;
@@ -61,9 +60,9 @@ mod receiver;
 mod request;
 mod resume;
 mod resync;
-mod split_brain;
+mod rules;
 mod state;
-mod verify;
+mod undo;
 mod volume;
 
 #[cfg(test)]
@@ -81,13 +80,14 @@ pub(crate) use disk::store;
 pub use lease::cluster_handshake::{Expectation, Precedence};
 pub use lease::in_sync_set::LostCopy;
 pub use lease::reply_gate::Grant;
-pub use multi_copy::MultiCopyOptions;
 pub use request::block_status;
 pub use resume::{ResumeRecord, ResumeRefusal};
 pub(crate) use resync::sharing::ResyncClaim;
-pub use split_brain::{divergence, snapshot};
+pub use rules::multi_copy::MultiCopyOptions;
+pub use rules::pair::split_brain::divergence;
+pub use rules::pair::verify::differences::{DifferenceRequest, DifferenceSample, Differences};
 pub use state::known_generations::KnownGenerations;
-pub use verify::differences::{DifferenceRequest, DifferenceSample, Differences};
+pub use undo::snapshot;
 
 use crate::model::ids::Ticket;
 use crate::model::state::Role;
@@ -99,7 +99,6 @@ use crate::replica::disk::io::Ticketed;
 use crate::replica::event::{Event, Request};
 use crate::replica::index::{IndexVec, KeyedSlab, PeerIndex, VolumeIndex};
 use crate::replica::lease::state::LeaseState;
-use crate::replica::multi_copy::state::MultiCopyState;
 use crate::replica::output::Output;
 use crate::replica::peer::Peer;
 use crate::replica::random::Random;
@@ -107,9 +106,10 @@ use crate::replica::range_locks::ReadyQueue;
 use crate::replica::receiver::state::ReceiverState;
 use crate::replica::request::state::RequestState;
 use crate::replica::resync::state::ResyncState;
+use crate::replica::rules::multi_copy::state::MultiCopyState;
+use crate::replica::rules::pair::verify::state::VerifyState;
 use crate::replica::settings::{PEERS_MAX, Settings};
-use crate::replica::split_brain::state::SplitBrainState;
-use crate::replica::verify::state::VerifyState;
+use crate::replica::undo::state::UndoState;
 use crate::replica::volume::{Owner, Volume};
 
 /// A replicated resource on this node.
@@ -135,7 +135,7 @@ pub struct Resource {
     receiver: ReceiverState,
     resync: ResyncState,
     verify: VerifyState,
-    split_brain: SplitBrainState,
+    undo: UndoState,
     lease: LeaseState,
     connection: SharedConnectionState,
     copies: MultiCopyState,
@@ -173,7 +173,7 @@ impl Resource {
             receiver: ReceiverState::default(),
             resync: ResyncState::default(),
             verify: VerifyState::default(),
-            split_brain: SplitBrainState::default(),
+            undo: UndoState::default(),
             lease: LeaseState::new(settings.is_managed, settings.peers.len()),
             connection: SharedConnectionState::default(),
             copies: MultiCopyState::new(multi_copy, &settings),

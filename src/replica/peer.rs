@@ -11,10 +11,10 @@ use crate::replica::receiver::state::{PeerReceiver, PeerVolumeReceiver};
 use crate::replica::request::state::PeerVolumeRequests;
 use crate::replica::request::transfer_log::TransferLog;
 use crate::replica::resync::state::PeerVolumeResync;
+use crate::replica::rules::pair::split_brain::state::{PeerSplitBrain, PeerVolumeSplitBrain};
+use crate::replica::rules::pair::verify::state::PeerVolumeVerify;
 use crate::replica::settings::PeerSettings;
-use crate::replica::split_brain::state::{PeerSplitBrain, PeerVolumeSplitBrain};
 use crate::replica::state::tracking::{PeerChanges, PeerVolumeHandshake};
-use crate::replica::verify::state::PeerVolumeVerify;
 
 /// A peer of the resource.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) struct Peer {
     pub(super) volumes: IndexVec<VolumeIndex, PeerVolume>,
     pub(super) log: TransferLog,
     /// The writes kept for retransmission in case the peer returns before the manager replies.
-    pub(super) kept: Option<crate::replica::request::kept_writes::KeptWrites>,
+    pub(super) kept: Option<crate::replica::rules::pair::kept_writes::KeptWrites>,
     pub(super) split_brain: PeerSplitBrain,
     pub(super) receiver: PeerReceiver,
     pub(super) changes: PeerChanges,

@@ -19,12 +19,12 @@ use crate::replica::receiver::state::VolumeReceiver;
 use crate::replica::request::conflicts::Conflicts;
 use crate::replica::request::state::VolumeRequests;
 use crate::replica::resync::{SourceReadKey, TargetWriteKey};
+use crate::replica::rules::pair::verify::state::VolumeVerify;
+use crate::replica::rules::pair::verify::{ComparisonKey, RunKey};
 use crate::replica::settings::VolumeSettings;
-use crate::replica::split_brain::snapshot::Snapshots;
 use crate::replica::state::disk_record::RecordState;
 use crate::replica::state::tracking::VolumeGenerations;
-use crate::replica::verify::state::VolumeVerify;
-use crate::replica::verify::{ComparisonKey, RunKey};
+use crate::replica::undo::snapshot::Snapshots;
 
 /// The operation that holds a range lock on a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,12 +13,12 @@ use crate::replica::disk::metadata_writer::Then;
 use crate::replica::disk::resize::ResizeOptions;
 use crate::replica::event::Command;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::rules::pair::peer_request::{DisconnectMode, RequestedChange};
+use crate::replica::rules::pair::verify::VerifyRange;
 use crate::replica::settings::Fencing;
-use crate::replica::state::peer_request::{DisconnectMode, RequestedChange};
 use crate::replica::state::promotion::Promotion;
 use crate::replica::state::resume::ResumeState;
 use crate::replica::state::{Origin, View};
-use crate::replica::verify::VerifyRange;
 use crate::wire::packet::UuidFlags;
 
 /// Admin commands that still await their reply.
@@ -42,7 +42,7 @@ pub(in crate::replica) struct Commands {
     wait_connect: Vec<CommandId>,
     wait_sync: Vec<(VolumeIndex, CommandId)>,
     /// The command that is resolving a split brain.
-    pub(super) resolving: Option<CommandId>,
+    pub(in crate::replica) resolving: Option<CommandId>,
     down: Option<CommandId>,
     /// Commands that wait for the last writes of a closed connection to finish.
     pub(in crate::replica) awaiting_drain: Vec<CommandId>,
@@ -177,7 +177,7 @@ impl Resource {
         Ok(())
     }
 
-    pub(super) fn refuse_to_discard(&self) -> Result<(), Refusal> {
+    pub(in crate::replica) fn refuse_to_discard(&self) -> Result<(), Refusal> {
         if self.role != Role::Primary {
             return Ok(());
         }
@@ -225,7 +225,8 @@ impl Resource {
             let view = self.view(volume, peer);
             let left = if self.outdates_on_disconnect(peer) { view.with_outdated_peer() } else { view };
             let wanted = View { conn: ConnectionState::Disconnecting, ..left };
-            let code = crate::replica::state::transition(view, wanted, self.rules(volume), Origin::Requested).err()?;
+            let code =
+                crate::replica::state::transition(view, wanted, self.constraints(volume), Origin::Requested).err()?;
             let number = self.volumes[volume].settings.number;
             let message = format!("{}; volume {number} is {} here", code.text(), view.disk);
             let name = &self.settings.name;
@@ -262,7 +263,7 @@ impl Resource {
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             let wanted = View { disk: DiskState::Failed, ..view };
-            let checked = crate::replica::state::transition(view, wanted, self.rules(volume), Origin::Requested);
+            let checked = crate::replica::state::transition(view, wanted, self.constraints(volume), Origin::Requested);
             if let Err(code) = checked {
                 self.commands.forget_detach(id);
                 let message = format!("{}: this is the only UpToDate copy, and it is in use", code.text());
@@ -286,8 +287,9 @@ impl Resource {
         if view.conn < ConnectionState::Connected {
             return self.invalidate_alone(id, volume, peer, remote);
         }
-        let missing = crate::replica::state::peer_request::full_sync_refusal(view, conn);
-        let checked = crate::replica::state::transition(view, wanted, self.rules(volume), Origin::Requested).err();
+        let missing = crate::replica::rules::pair::peer_request::full_sync_refusal(view, conn);
+        let checked =
+            crate::replica::state::transition(view, wanted, self.constraints(volume), Origin::Requested).err();
         if let Some(code) = missing.or(checked) {
             let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
             let message = format!("{}; volume {number} is {} here and {} on {name}", code.text(), view.disk, view.pdsk);

@@ -5,8 +5,8 @@ use crate::model::generation_id::GenerationSet;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::index::{Key, KeyedSlab, PeerIndex, VolumeIndex};
-use crate::replica::split_brain::divergence::SplitBrain;
-use crate::replica::split_brain::snapshot::SnapshotView;
+use crate::replica::rules::pair::split_brain::divergence::SplitBrain;
+use crate::replica::undo::snapshot::SnapshotView;
 
 /// Facts about one volume.
 #[derive(Clone, Copy, Debug)]

@@ -5,7 +5,6 @@ pub(super) mod command;
 pub mod handler;
 pub mod inspect;
 pub mod refusal;
-mod resolve;
 pub(super) mod status;
 pub(super) mod tenure_facts;
 mod warnings;

@@ -29,11 +29,11 @@ use crate::replica::index::{FlushKey, KeyedSlab, PeerIndex, PeerWriteKey, ReadPi
 use crate::replica::output::Output;
 use crate::replica::receiver::PeerReadKey;
 use crate::replica::resync::{SourceReadKey, TargetWriteKey};
+use crate::replica::rules::pair::verify::{ComparisonKey, RunKey};
 use crate::replica::settings::VolumeSettings;
-use crate::replica::split_brain::snapshot::Snapshots;
-use crate::replica::split_brain::snapshot_read::UndoReadKey;
 use crate::replica::state::disk_record::RecordState;
-use crate::replica::verify::{ComparisonKey, RunKey};
+use crate::replica::undo::read::UndoReadKey;
+use crate::replica::undo::snapshot::Snapshots;
 use crate::replica::volume::Counters;
 
 /// The purpose of a disk operation in flight, which determines how its completion is handled.

@@ -141,7 +141,7 @@ impl Resource {
         if let Some(sequence) = packet.block_ack().map(|ack| ack.sequence) {
             self.note_sequence(volume, peer, sequence);
         }
-        let two = self.rules(volume).allow_two_primaries;
+        let two = self.constraints(volume).allow_two_primaries;
         match packet {
             Packet::Superseded(ack) if two => self.on_superseded(volume, peer, &ack),
             Packet::RetryWrite(ack) if two => self.on_retry(volume, peer, &ack),

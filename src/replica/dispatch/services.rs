@@ -141,7 +141,7 @@ impl Resource {
             }
             Pending::SnapshotFlush(volume, number) => self.on_snapshot_flushed(volume, number, done),
             Pending::UndoRead(read, range) => {
-                let volume = self.split_brain.undo_read_volume(read);
+                let volume = self.undo.undo_read_volume(read);
                 self.with_snapshots(volume, |snapshots, context| snapshots.on_image_read(context, read, range, result));
             }
             Pending::Abandoned(_) => {}
@@ -166,7 +166,7 @@ impl Resource {
             | Pending::TargetFlush(volume, ..)
             | Pending::SnapshotRead { volume, .. }
             | Pending::SnapshotFlush(volume, _) => *volume,
-            Pending::UndoRead(read, _) => self.split_brain.undo_read_volume(*read),
+            Pending::UndoRead(read, _) => self.undo.undo_read_volume(*read),
             Pending::LocalWrite(write) => self.requests.writes[*write].volume,
             Pending::LocalRead(key) => self.read_volume(*key),
             Pending::PeerWrite(write) | Pending::ConflictFlush(write) => self.receiver.write(*write).header().volume,

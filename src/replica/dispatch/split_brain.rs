@@ -11,12 +11,12 @@ use crate::replica::disk::io::Pending;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::split_brain::context::{Context, Outcome, Source};
-use crate::replica::split_brain::divergence::own_divergence;
-use crate::replica::split_brain::listener;
-use crate::replica::split_brain::resolution::{Disconnect, peer_keeps_its_data};
-use crate::replica::split_brain::snapshot::Snapshots;
-use crate::replica::split_brain::snapshot_create::{Progress, Purpose, Request};
+use crate::replica::rules::pair::split_brain::divergence::own_divergence;
+use crate::replica::rules::pair::split_brain::listener;
+use crate::replica::rules::pair::split_brain::resolution::{Disconnect, peer_keeps_its_data};
+use crate::replica::undo::context::{Context, Outcome, Source};
+use crate::replica::undo::create::{Progress, Purpose, Request};
+use crate::replica::undo::snapshot::Snapshots;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{Divergence, Packet, Protocol, ResolutionField};
 
@@ -36,7 +36,7 @@ impl Resource {
         let mut context = Context {
             out: &mut self.out,
             disk: local.disk,
-            io: &mut self.split_brain,
+            io: &mut self.undo,
             resource_name: &self.settings.name,
             is_managed: self.lease.gate().is_managed(),
             source,
@@ -142,7 +142,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn on_stored(&mut self, ticket: Ticket, result: Result<Bytes, String>) {
-        let volume = self.split_brain.store_volume(ticket);
+        let volume = self.undo.store_volume(ticket);
         self.run_snapshots(volume, |snapshots, context| snapshots.on_stored(context, ticket, result));
     }
 }

@@ -10,7 +10,7 @@ use crate::replica::index::PeerIndex;
 use crate::replica::output::Output;
 use crate::replica::peer::PeerCounters;
 use crate::replica::range_locks::RangeLocks;
-use crate::replica::split_brain::snapshot::Snapshots;
+use crate::replica::undo::snapshot::Snapshots;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, Packet};
 

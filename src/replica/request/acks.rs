@@ -32,7 +32,7 @@ impl Resource {
     }
 
     /// The write that an acknowledgement names. Ends the connection if there is none.
-    pub(super) fn acknowledged_write(
+    pub(in crate::replica) fn acknowledged_write(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,

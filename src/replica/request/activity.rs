@@ -82,7 +82,7 @@ impl Resource {
     }
 
     /// Releases a write's extents while it waits for its range again, since other writes may need the log slots.
-    pub(super) fn unpin(&mut self, write: WriteKey) {
+    pub(in crate::replica) fn unpin(&mut self, write: WriteKey) {
         let state = &mut self.requests.writes[write];
         let (volume, range) = (state.volume, state.range);
         if let Some(incarnation) = state.pin.take() {

@@ -43,7 +43,7 @@ impl Resource {
     }
 
     /// Records a write's new replication state for one peer, and completes the write if possible.
-    pub(super) fn on_peer_result(&mut self, write: WriteKey, peer: PeerIndex, net: Net) {
+    pub(in crate::replica) fn on_peer_result(&mut self, write: WriteKey, peer: PeerIndex, net: Net) {
         let (volume, range) = (self.requests.writes[write].volume, self.requests.writes[write].range);
         let old = self.requests.writes[write].net[peer];
         if old == Net::Written && net == Net::Accepted {

@@ -54,7 +54,7 @@ impl Resource {
     }
 
     /// Handles the peer's confirmation of a write epoch that contained `writes`.
-    pub(super) fn on_epoch_confirmed(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
+    pub(in crate::replica) fn on_epoch_confirmed(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         for write in writes {
             self.remove_from_epoch(write, peer);
             let state = &mut self.requests.writes[write];
@@ -81,7 +81,7 @@ impl Resource {
     }
 
     /// Frees a completed write and unpins its extents, once every peer has confirmed it or been given up on.
-    pub(super) fn retire(&mut self, write: WriteKey) {
+    pub(in crate::replica) fn retire(&mut self, write: WriteKey) {
         let Some(state) = self.requests.writes.get(write) else { return };
         // Multi-copy writes are retired in the order of their submission (`multi_copy::writes`).
         if !state.may_retire(self.peers.len()) || self.is_multi_copy() {
@@ -114,7 +114,7 @@ impl Resource {
     }
 
     /// Handles writes that the peer will never confirm: keeps them for retransmission or marks them out of sync.
-    pub(super) fn abandon_writes(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
+    pub(in crate::replica) fn abandon_writes(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         if !writes.is_empty() {
             let name = self.peers[peer].settings.name.clone();
             self.log(LogLevel::Debug, format!("{} unconfirmed writes to {name} marked out of sync", writes.len()));

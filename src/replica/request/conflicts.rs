@@ -180,7 +180,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
     }
 
     /// The owners of the intervals of `kind` that overlap `range`, in arrival order.
-    pub(super) fn holders(&self, range: SectorRange, kind: Kind) -> Vec<T> {
+    pub(in crate::replica) fn holders(&self, range: SectorRange, kind: Kind) -> Vec<T> {
         let mut found: Vec<_> = self
             .overlapping(range)
             .filter(|(_, entry)| entry.kind == kind)
@@ -192,7 +192,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
 
     /// Records that a local write starts waiting, on each earlier resync or verify interval whose release may depend on
     /// the peer.
-    pub(super) fn note_wait(&mut self, held: Held, now: Instant) {
+    pub(in crate::replica) fn note_wait(&mut self, held: Held, now: Instant) {
         let range = gone_range(held, self.entries[&held].sectors);
         let may_depend_on_peer = |entry: &Entry<T>| matches!(entry.kind, Kind::ResyncRead | Kind::ResyncPending);
         let overlapping_locks: Vec<Held> = self

@@ -18,7 +18,7 @@ static ZERO_SECTOR: [u8; SECTOR_BYTES as usize] = [0; SECTOR_BYTES as usize];
 
 impl Resource {
     /// The acknowledged writes in the list that overlap another acknowledged one, in the list's order.
-    pub(super) fn overlapping_acknowledged(&self, writes: &[WriteKey]) -> Vec<WriteKey> {
+    pub(in crate::replica) fn overlapping_acknowledged(&self, writes: &[WriteKey]) -> Vec<WriteKey> {
         let place = |key: &WriteKey| {
             let write = &self.requests.writes[*key];
             write.is_completed().then(|| ((write.volume, write.range.start), (write.volume, write.range.end()), *key))
@@ -39,7 +39,11 @@ impl Resource {
     /// Gives each of the `overlapping` writes, oldest first, the data of the newest one in every sector. Returns the
     /// writes of zeroes that are too long for that, and so must not be sent again. Returns `None` and changes nothing
     /// if the peer has not written them all, as in protocols A and B, where it needs them in their order.
-    pub(super) fn update_overwritten(&mut self, peer: PeerIndex, overlapping: &[WriteKey]) -> Option<Vec<WriteKey>> {
+    pub(in crate::replica) fn update_overwritten(
+        &mut self,
+        peer: PeerIndex,
+        overlapping: &[WriteKey],
+    ) -> Option<Vec<WriteKey>> {
         if overlapping.iter().any(|key| self.requests.writes[*key].net[peer] != Net::Written) {
             return None;
         }

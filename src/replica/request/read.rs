@@ -405,7 +405,7 @@ impl Resource {
     }
 
     /// Makes reads that saw, or may still see, the first attempt of a restarted write wait for the new attempt.
-    pub(super) fn transfer_deferred_reads(&mut self, old: WriteKey, new: WriteKey) {
+    pub(in crate::replica) fn transfer_deferred_reads(&mut self, old: WriteKey, new: WriteKey) {
         self.requests.writes[new].is_retry = true;
         let seen = self.requests.deferred_reads.iter_mut().flat_map(|read| &mut read.seen);
         seen.filter(|seen| **seen == old).for_each(|seen| *seen = new);

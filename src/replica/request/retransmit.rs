@@ -68,7 +68,7 @@ impl Resource {
     }
 
     /// Resends writes from a previous connection, keeping their epoch boundaries. Pending flushes wait for them.
-    pub(super) fn send_in_order(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
+    pub(in crate::replica) fn send_in_order(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         let mut last = None;
         for write in writes {
             let epoch = self.remove_from_epoch(write, peer);

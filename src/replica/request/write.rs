@@ -102,7 +102,7 @@ pub(in crate::replica) struct Write {
     /// The resync target that already has this write. Its bits are cleared once the local write is done.
     pub(super) in_sync_with: Option<PeerIndex>,
     /// The conflicting peer writes that this write displaces (see `concurrent_writes`).
-    pub(super) conflicting_peer_writes: Vec<PeerWriteKey>,
+    pub(in crate::replica) conflicting_peer_writes: Vec<PeerWriteKey>,
 }
 
 impl Write {

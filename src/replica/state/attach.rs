@@ -148,7 +148,7 @@ impl Resource {
 
     /// True if this Primary's applications may have seen data that the reattached disk lacks. The disk must not serve
     /// I/O until it is compared with a disk that has that data.
-    pub(super) fn may_lack_exposed_data(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn may_lack_exposed_data(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         let own = state.disk.as_ref().expect("attached").superblock.generations.current;
         let other = !state.generations.exposed.is_none() && !state.generations.exposed.same_as(own);

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
-use super::stale_disk::{self, DiskSide, Staleness};
 use crate::generation::{Outcome, Strategy, Tuple, Verdict};
 use crate::metadata::disk_record::{DifferenceState, DiskRecord, DiskVersion};
 use crate::model::generation_id::GenerationId;
@@ -20,8 +19,9 @@ use crate::replica::action::LogLevel;
 use crate::replica::disk::io::LocalDisk;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::output::Output;
+use crate::replica::rules::pair::stale_disk::{self, DiskSide, Staleness};
+use crate::replica::rules::pair::verify::is_verify;
 use crate::replica::settings::Settings;
-use crate::replica::verify::is_verify;
 use crate::wire::extension::{Extension, RecordMessage};
 
 /// The least time between two raises of the counter. The bitmap write-back timer wakes the machine every 2 s, so the counter
@@ -193,14 +193,14 @@ impl Resource {
 
     /// The handshake has compared the records of all volumes. After a start, the cluster manager leaves a disk Consistent and does
     /// not promote it until this has happened.
-    pub(super) fn note_records_compared(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn note_records_compared(&mut self, peer: PeerIndex) {
         if self.volumes.iter().all(|volume| !volume.record.is_stale) {
             self.lease.confirm_membership(peer);
         }
     }
 
     /// Corrects what the generations say if a disk was reverted or replaced. `peer_disk` is the state that the peer reported.
-    pub(super) fn check_disk_records(
+    pub(in crate::replica) fn check_disk_records(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -243,7 +243,7 @@ impl Resource {
     }
 
     /// The handshake has accepted the peer's disk: the bitmap refers to that disk from here on.
-    pub(super) fn accept_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) {
+    pub(in crate::replica) fn accept_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) {
         let RecordExchange { received, peer_staleness, .. } = self.peers[peer].volumes[volume].handshake.records;
         let Some(theirs) = received else {
             // DRBD or an older shimai: its disk cannot be recognized later.

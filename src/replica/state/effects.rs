@@ -3,14 +3,14 @@
 //! Every change of role, disk or connection state goes through here. It is logged once, updates the superblock's flags,
 //! starts a new generation if an up-to-date replica was lost, and is sent to the peer where relevant.
 
-use super::{Origin, Rules, View, transition};
+use super::{Constraints, Origin, View, transition};
 use crate::control::refusal::StateRefusal;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::verify::{is_verify, may_stop_early};
+use crate::replica::rules::pair::verify::{is_verify, may_stop_early};
 use crate::wire::framing::Stream;
 use crate::wire::packet::Packet;
 
@@ -36,9 +36,9 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn rules(&self, volume: VolumeIndex) -> Rules {
+    pub(in crate::replica) fn constraints(&self, volume: VolumeIndex) -> Constraints {
         let may_wait = self.settings.suspend_without_data || self.connection.rejoin_deadline().is_some();
-        Rules {
+        Constraints {
             allow_two_primaries: self.peers.indices().all(|peer| self.allows_two_primaries(peer)),
             openers: self.volumes[volume].openers,
             // No data can arrive after the tenure ends, and I/O waiting for it would keep this node Primary.
@@ -63,7 +63,7 @@ impl Resource {
             return Ok(());
         }
         let old = self.view(volume, peer);
-        let new = transition(old, new, self.rules(volume), origin)?;
+        let new = transition(old, new, self.constraints(volume), origin)?;
         if new != old {
             self.commit(volume, peer, old, new);
         }
@@ -299,7 +299,7 @@ impl Resource {
         self.peers[peer].conn = conn.min(ConnectionState::WfReportParams);
         for (volume, old) in self.volumes.indices().zip(old) {
             let left = if outdates_peer_disk { old.with_outdated_peer() } else { old };
-            let new = transition(old, View { conn, ..left }, self.rules(volume), Origin::Forced);
+            let new = transition(old, View { conn, ..left }, self.constraints(volume), Origin::Forced);
             match new {
                 Ok(new) if new != old => self.commit(volume, peer, old, new),
                 Ok(_) => {}

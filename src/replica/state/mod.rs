@@ -8,21 +8,13 @@
 
 mod attach;
 mod connection;
-pub(super) mod decision;
 mod detach;
 pub(super) mod disk_record;
 mod effects;
-mod fencing;
-mod generations;
 mod hung_disk;
 pub(super) mod known_generations;
-mod last_disks;
-mod managed_invalidate;
-pub(super) mod peer_request;
 pub(super) mod promotion;
 pub(super) mod resume;
-pub(super) mod resync;
-mod stale_disk;
 pub(super) mod tenure;
 pub(super) mod tracking;
 
@@ -54,7 +46,7 @@ pub(super) struct View {
 
 /// The inputs of the state rules other than the states themselves.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Rules {
+pub(super) struct Constraints {
     pub(super) allow_two_primaries: bool,
     pub(super) openers: u32,
     pub(super) suspend_without_data: bool,
@@ -124,7 +116,7 @@ fn sent(disk: DiskState) -> DiskState {
 }
 
 /// Sanitizes and validates a state change. Returns the resulting state or DRBD's refusal code.
-pub(super) fn transition(old: View, wanted: View, rules: Rules, origin: Origin) -> Result<View, StateRefusal> {
+pub(super) fn transition(old: View, wanted: View, rules: Constraints, origin: Origin) -> Result<View, StateRefusal> {
     let new = sanitize(old, wanted, rules);
     if new == old {
         return Ok(new);
@@ -144,7 +136,7 @@ pub(super) fn transition(old: View, wanted: View, rules: Rules, origin: Origin) 
 }
 
 /// Implicit corrections, applied to every new state.
-fn sanitize(old: View, mut new: View, rules: Rules) -> View {
+fn sanitize(old: View, mut new: View, rules: Constraints) -> View {
     use ConnectionState as C;
     use DiskState as D;
     if new.conn < C::Connected {
@@ -228,7 +220,7 @@ fn bounds(conn: ConnectionState) -> Option<(Range, Range)> {
 }
 
 /// Checks the static validity of a state. The first violated rule decides.
-fn static_refusal(new: View, rules: Rules) -> Option<StateRefusal> {
+fn static_refusal(new: View, rules: Constraints) -> Option<StateRefusal> {
     use ConnectionState as C;
     use DiskState as D;
     use StateRefusal as R;
@@ -300,7 +292,7 @@ fn hard_refusal(old: View, new: View) -> Option<StateRefusal> {
 mod tests {
     use super::*;
 
-    const RULES: Rules = Rules {
+    const RULES: Constraints = Constraints {
         allow_two_primaries: false,
         openers: 0,
         suspend_without_data: false,
@@ -346,7 +338,7 @@ mod tests {
     #[test]
     fn demotion_is_refused_while_the_device_is_open() {
         let old = View { role: Role::Primary, ..connected() };
-        let rules = Rules { openers: 1, ..RULES };
+        let rules = Constraints { openers: 1, ..RULES };
         let new = View { role: Role::Secondary, ..old };
         assert_eq!(transition(old, new, rules, Origin::Requested), Err(StateRefusal::DeviceInUse));
     }

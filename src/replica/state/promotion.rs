@@ -218,7 +218,7 @@ impl Resource {
         let is_current = promotion.makes_current(volume);
         let disk = if is_current { DiskState::UpToDate } else { old.disk };
         let wanted = View { role: Role::Primary, disk, pdsk: promotion.assumed_peer_disk(old), ..old };
-        let code = transition(old, wanted, self.rules(volume), Origin::Requested).err()?;
+        let code = transition(old, wanted, self.constraints(volume), Origin::Requested).err()?;
         // For data that the promotion makes UpToDate, only the peer's fencing state still matters.
         (!is_current || code == StateRefusal::PrimaryNop).then_some(code)
     }
@@ -299,7 +299,7 @@ impl Resource {
         self.promote();
     }
 
-    pub(super) fn on_promotion_accepted(&mut self, volume: VolumeIndex, id: CommandId) {
+    pub(in crate::replica) fn on_promotion_accepted(&mut self, volume: VolumeIndex, id: CommandId) {
         if self.commands.promotion.as_ref().is_some_and(|promotion| promotion.id == id) {
             return self.request_promotion_from_peers(VolumeIndex(volume.0 + 1));
         }
@@ -329,7 +329,7 @@ impl Resource {
     }
 
     /// Fails the pending promotion, and notifies peers that may have agreed to it.
-    pub(super) fn fail_promotion(&mut self, refusal: Refusal) {
+    pub(in crate::replica) fn fail_promotion(&mut self, refusal: Refusal) {
         if let Some(promotion) = self.commands.promotion.take() {
             self.resend_role();
             self.reply_to_command(promotion.id, Err(refusal));
@@ -337,7 +337,7 @@ impl Resource {
     }
 
     /// Checks the promotion again, because the connection ended while the peer's agreement was pending.
-    pub(super) fn restart_promotion(&mut self) {
+    pub(in crate::replica) fn restart_promotion(&mut self) {
         self.commands.recheck_promotion = true;
     }
 
@@ -450,7 +450,7 @@ impl Resource {
     }
 
     /// True if a forced promotion is about to make this volume UpToDate.
-    pub(super) fn is_being_forced(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn is_being_forced(&self, volume: VolumeIndex) -> bool {
         let promotion = self.commands.promotion.as_ref();
         self.role != Role::Primary && promotion.is_some_and(|it| it.superblocks_left > 0 && it.forced[volume])
     }

@@ -56,7 +56,7 @@ impl Resource {
 
     /// Under a cluster manager, the UUID for a generation that DRBD's own rules require. The cluster log may learn of
     /// it late, or never.
-    pub(super) fn interim_generation(&mut self, volume: VolumeIndex) -> Option<GenerationId> {
+    pub(in crate::replica) fn interim_generation(&mut self, volume: VolumeIndex) -> Option<GenerationId> {
         let is_interim = self.lease.gate().is_managed() && !self.is_being_forced(volume);
         let disk = self.volumes[volume].disk.as_ref().filter(|_| is_interim)?;
         Some(disk.superblock.generations.current.interim(self.random.next_u64(), self.role == Role::Primary))
@@ -239,7 +239,7 @@ impl Resource {
 
     /// Disconnects because the two nodes' states are incompatible. Retries under a cluster manager; otherwise goes
     /// StandAlone until an operator intervenes.
-    pub(super) fn refuse_incompatible_state(&mut self, peer: PeerIndex, reason: &str) {
+    pub(in crate::replica) fn refuse_incompatible_state(&mut self, peer: PeerIndex, reason: &str) {
         if self.lease.gate().is_managed() {
             self.disconnect_and_retry(peer, reason)
         } else {

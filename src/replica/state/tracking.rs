@@ -6,8 +6,8 @@ use crate::model::generation_id::GenerationId;
 use crate::model::ids::HandlerId;
 use crate::model::state::StateWord;
 use crate::model::time::Instant;
+use crate::replica::rules::pair::last_disks::LastDisks;
 use crate::replica::state::disk_record::RecordExchange;
-use crate::replica::state::last_disks::LastDisks;
 use crate::wire::packet::Uuids;
 
 /// What is known about a volume's data generations, apart from the superblock.
@@ -19,9 +19,9 @@ pub(in crate::replica) struct VolumeGenerations {
     pub(super) promotion_gate: Option<u64>,
     /// The generation that a diskless Primary shows to its applications.
     pub(in crate::replica) exposed: GenerationId,
-    pub(super) last_disks: LastDisks,
+    pub(in crate::replica) last_disks: LastDisks,
     /// The UUID for the next generation, if the cluster manager has supplied one.
-    pub(super) next_uuid: Option<GenerationId>,
+    pub(in crate::replica) next_uuid: Option<GenerationId>,
     /// The start times of local generations in seconds since 1970, newest last. For display.
     pub(in crate::replica) start_times: Vec<(GenerationId, u64)>,
     /// True if writes reached only the peer while the local disk was absent or failing. That disk is outdated until a
@@ -47,14 +47,14 @@ impl VolumeGenerations {
 #[derive(Debug, Default)]
 pub(in crate::replica) struct PeerChanges {
     /// The state change request sent to the peer that awaits its reply.
-    pub(in crate::replica) request: Option<crate::replica::state::peer_request::PeerRequest>,
+    pub(in crate::replica) request: Option<crate::replica::rules::pair::peer_request::PeerRequest>,
     /// True if the reply to a state change request is still to come on the other stream, but the change has already
     /// begun.
     pub(in crate::replica) ignores_next_reply: bool,
     /// The `fence-peer` run whose result is awaited.
     pub(in crate::replica) fence: Option<HandlerId>,
     /// How the last `fence-peer` run ended, for display.
-    pub(super) fence_result: Option<String>,
+    pub(in crate::replica) fence_result: Option<String>,
 }
 
 /// What the comparison of a volume's generations with a peer depends on.
@@ -65,7 +65,7 @@ pub(in crate::replica) struct PeerVolumeHandshake {
     /// The peer's generations as it last sent them.
     pub(in crate::replica) uuids: Option<Uuids>,
     /// The record of its disk, while it has none attached.
-    pub(super) detached_disk: LastDisk,
+    pub(in crate::replica) detached_disk: LastDisk,
     pub(in crate::replica) records: RecordExchange,
     /// The number of out-of-sync blocks last reported to the peer.
     pub(in crate::replica) sent_changed_blocks: Option<u64>,
@@ -73,7 +73,7 @@ pub(in crate::replica) struct PeerVolumeHandshake {
     pub(in crate::replica) generation_due: bool,
     /// True if both disks were Inconsistent and the peer was forced UpToDate, so its next P_STATE must trigger a
     /// comparison.
-    pub(super) must_compare_again: bool,
+    pub(in crate::replica) must_compare_again: bool,
     /// True if a resync between equal generations has its UUID, but the target has not shown that it received it.
     pub(in crate::replica) equal_start_unconfirmed: bool,
     /// True if this node was source of a resync that may have finished on the target, and has not started a generation
@@ -83,11 +83,11 @@ pub(in crate::replica) struct PeerVolumeHandshake {
     /// have read from this disk, and must then be able to see whether another node was Primary meanwhile. The
     /// superblock does not record this, so it is assumed for a disk attached while disconnected, unless a cluster
     /// manager rules out such a Primary.
-    pub(super) peer_may_have_read: bool,
+    pub(in crate::replica) peer_may_have_read: bool,
     /// The peer's last known generation, from any connection.
-    pub(super) last_generation: Option<GenerationId>,
+    pub(in crate::replica) last_generation: Option<GenerationId>,
     /// True if this node has agreed to the peer's detach, so states that still show that disk are stale.
-    pub(super) detach_agreed: bool,
+    pub(in crate::replica) detach_agreed: bool,
     /// True if this node has skipped the initial sync, and the peer has sent no state that reflects it yet.
     pub(in crate::replica) declared_equal: bool,
     /// The P_STATE of an attaching peer, deferred until the local disk can be compared, for example during a forced
@@ -95,14 +95,14 @@ pub(in crate::replica) struct PeerVolumeHandshake {
     pub(in crate::replica) deferred_state: Option<StateWord>,
     /// True if this node is Ahead, or was when it lost its disk. The peer lacks writes, whatever it reports about an
     /// earlier resync.
-    pub(super) went_ahead: bool,
+    pub(in crate::replica) went_ahead: bool,
     /// Why the handshake refused the last disk that the peer attached on this connection.
     pub(in crate::replica) refused_attach: Option<RefuseReason>,
 }
 
 impl PeerVolumeHandshake {
     /// The peer's current generation or, if it has not sent one, its last known one.
-    pub(super) fn known_generation(&self) -> Option<GenerationId> {
+    pub(in crate::replica) fn known_generation(&self) -> Option<GenerationId> {
         self.uuids.as_ref().map(|uuids| uuids.current).or(self.last_generation)
     }
 

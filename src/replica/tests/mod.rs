@@ -42,8 +42,8 @@ use super::event::{Command, DeviceFacts, DiskError, Event, RememberedSizes, Requ
 use super::lease::cluster_handshake::{Expectation, Precedence};
 use super::lease::in_sync_set::LostCopy;
 use super::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
-use super::split_brain::snapshot::StoreOperation;
 use super::state::View;
+use super::undo::snapshot::StoreOperation;
 use crate::bitmap::Bitmap;
 use crate::metadata::activity_record::initialised_block;
 use crate::metadata::flags::DeviceFlags;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::model::units::SectorRange;
-use crate::replica::split_brain::snapshot::{DiskMark, FoundSnapshot};
+use crate::replica::undo::snapshot::{DiskMark, FoundSnapshot};
 
 /// The handshake values of the peer in a split brain.
 const DIVERGED: PeerHandshake = PeerHandshake { current: PEER_GENERATION, bitmap: COMMON, changed_blocks: 2, ..EQUAL };

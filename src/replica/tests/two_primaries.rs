@@ -85,7 +85,7 @@ fn a_second_primary_is_refused_where_it_is_not_allowed_everywhere() {
         fixture.resource.peers[PeerIndex(0)].settings.allow_two_primaries = allow;
         fixture.resource.peers[PeerIndex(0)].settings.protocol = protocol;
         fixture.resource.peers[PeerIndex(0)].link_mut().expect("it is up").set_version(version);
-        assert!(!fixture.resource.rules(VolumeIndex(0)).allow_two_primaries, "{allow} {protocol:?} {version}");
+        assert!(!fixture.resource.constraints(VolumeIndex(0)).allow_two_primaries, "{allow} {protocol:?} {version}");
     }
 }
 

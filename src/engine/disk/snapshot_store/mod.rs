@@ -8,7 +8,7 @@
 //! The file system is shared with other users. A snapshot that would leave less than the reserve free accepts no more
 //! data, and is abandoned.
 //!
-//! `replica::split_brain::snapshot` decides which blocks are saved and when.
+//! `replica::undo` decides which blocks are saved and when.
 
 mod error;
 mod expiry;

@@ -3,7 +3,6 @@
 //! Each step that must be durable before the next is a function here, and the metadata writer calls the next one. The
 //! copying in between is `replica::resync`.
 
-use super::View;
 use crate::generation;
 use crate::metadata::flags::PeerFlags;
 use crate::model::mutants::Mutant;
@@ -13,7 +12,8 @@ use crate::replica::admin::handler::Handler;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::resync::{expects_uuid, is_source};
-use crate::replica::split_brain::snapshot_create::Purpose;
+use crate::replica::state::View;
+use crate::replica::undo::create::Purpose;
 use crate::wire::framing::Stream;
 use crate::wire::packet::Packet;
 
@@ -194,7 +194,7 @@ impl Resource {
 
     /// Sends the bitmap replies once every volume has its undo snapshot. Otherwise, if one snapshot ran out of space,
     /// the other volumes would be overwritten and belong to a different history.
-    pub(super) fn send_bitmap_replies(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn send_bitmap_replies(&mut self, peer: PeerIndex) {
         let awaits_snapshot = |volume: VolumeIndex| {
             self.peers[peer].volumes[volume].split_brain.needs_snapshot()
                 && self.view(volume, peer).conn == ConnectionState::WfBitMapT

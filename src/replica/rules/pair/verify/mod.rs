@@ -21,24 +21,24 @@
 //! afterwards; `repair` and `repair_run` copy them.
 
 mod comparison;
-pub(super) mod context;
-pub(super) mod differences;
+pub(in crate::replica) mod context;
+pub(in crate::replica) mod differences;
 mod findings;
-pub(super) mod repair;
+pub(in crate::replica) mod repair;
 mod repair_run;
 mod source;
-pub(super) mod state;
+pub(in crate::replica) mod state;
 mod target;
 
 use std::ops::Range;
 
-use super::action::LogLevel;
-use super::index::{KeyedSlab, key};
-use super::resync::progress::{BLOCK_KIB, Marks, STALLED_AFTER, rate_kib};
 use crate::control::status::SyncStatus;
 use crate::model::state::ConnectionState;
 use crate::model::time::Instant;
 use crate::model::units::{BlockIndex, SectorRange};
+use crate::replica::action::LogLevel;
+use crate::replica::index::{KeyedSlab, key};
+use crate::replica::resync::progress::{BLOCK_KIB, Marks, STALLED_AFTER, rate_kib};
 use comparison::Comparison;
 use context::{Context, Outcome};
 use differences::VerifyWaiters;
@@ -58,11 +58,11 @@ key! {
 
 /// Which part of a volume to compare, in sectors.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct VerifyRange {
+pub(in crate::replica) struct VerifyRange {
     /// Where to begin, rounded down to a block; where the last verify stopped if not given.
-    pub(super) start: Option<u64>,
+    pub(in crate::replica) start: Option<u64>,
     /// Where to end, rounded up to a block; the end of the volume if not given.
-    pub(super) stop: Option<u64>,
+    pub(in crate::replica) stop: Option<u64>,
 }
 
 /// A verify of one volume with one peer.
@@ -157,25 +157,29 @@ enum Verdict {
 }
 
 /// True for VerifyS and VerifyT.
-pub(super) fn is_verify(conn: ConnectionState) -> bool {
+pub(in crate::replica) fn is_verify(conn: ConnectionState) -> bool {
     matches!(conn, ConnectionState::VerifyS | ConnectionState::VerifyT)
 }
 
 /// True if the protocol version lets the source announce the end of a verify, so that it can stop at any sector.
-pub(super) fn may_stop_early(version: u32) -> bool {
+pub(in crate::replica) fn may_stop_early(version: u32) -> bool {
     version >= 97 && version != 100
 }
 
 /// The online verify of one volume with one peer.
 #[derive(Debug)]
-pub(super) struct Verifier<'a> {
+pub(in crate::replica) struct Verifier<'a> {
     comparisons: &'a mut KeyedSlab<ComparisonKey, Comparison>,
     waiters: &'a mut VerifyWaiters,
     state: &'a mut PeerVolumeVerify,
 }
 
 impl<'a> Verifier<'a> {
-    pub(super) fn new(all: &'a mut VerifyState, volume: &'a mut VolumeVerify, state: &'a mut PeerVolumeVerify) -> Self {
+    pub(in crate::replica) fn new(
+        all: &'a mut VerifyState,
+        volume: &'a mut VolumeVerify,
+        state: &'a mut PeerVolumeVerify,
+    ) -> Self {
         Self { comparisons: &mut all.comparisons, waiters: &mut volume.waiters, state }
     }
 
@@ -196,7 +200,7 @@ impl<'a> Verifier<'a> {
     }
 
     /// Ends a verify that has compared its whole range, and logs the result.
-    pub(super) fn finish(&mut self, context: &mut Context<'_>) -> Outcome {
+    pub(in crate::replica) fn finish(&mut self, context: &mut Context<'_>) -> Outcome {
         let Some(verify) = self.end(context) else { return Outcome::Continue };
         let (seconds, compared) = (context.out.now.since(verify.started).as_secs(), verify.findings.compared());
         let (number, out) = (context.disk.settings.number, &mut *context.out);
@@ -217,7 +221,7 @@ impl<'a> Verifier<'a> {
 
     /// Cleans up after the state has left VerifyS or VerifyT. If the verify was interrupted, the next one resumes where
     /// it stopped.
-    pub(super) fn abort(&mut self, context: &mut Context<'_>) {
+    pub(in crate::replica) fn abort(&mut self, context: &mut Context<'_>) {
         if self.end(context).is_some() {
             let (number, sector) = (context.disk.settings.number, BlockIndex(self.state.resume_at).sector().0);
             context.out.log(LogLevel::Info, format!("volume {number}: Online Verify reached sector {sector}"));

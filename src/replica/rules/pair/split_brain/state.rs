@@ -1,21 +1,9 @@
-//! The state of split-brain resolution, as the resource and its peers hold it. A volume holds its `Snapshots`.
+//! The state of split-brain resolution, as the peers hold it.
 
 use super::divergence::SplitBrain;
 use super::listener::Listener;
 use super::resolution::Decision;
-use super::snapshot_read::{UndoRead, UndoReadKey};
-use super::snapshot_store::StorePending;
-use crate::model::ids::Ticket;
-use crate::replica::index::KeyedSlab;
 use crate::wire::packet::Divergence;
-
-/// The undo snapshot I/O of all volumes.
-#[derive(Debug, Default)]
-pub(in crate::replica) struct SplitBrainState {
-    /// The snapshot store operations in flight, by ticket.
-    pub(super) store_operations: KeyedSlab<Ticket, StorePending>,
-    pub(super) undo_reads: KeyedSlab<UndoReadKey, UndoRead>,
-}
 
 /// The resolution of a split brain with one peer.
 #[derive(Debug, Default)]

@@ -15,7 +15,6 @@
 //! `state` decides which states are allowed, and `engine` runs the handlers.
 
 use super::generations::has_contents;
-use super::{Origin, View};
 use crate::control::status::Parting;
 use crate::metadata::flags::{DeviceFlags, PeerFlags};
 use crate::model::state::{ConnectionState, DiskState, Role};
@@ -24,6 +23,7 @@ use crate::replica::action::LogLevel;
 use crate::replica::admin::handler::{Handler, describe_exit};
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::Fencing;
+use crate::replica::state::{Origin, View};
 
 /// The meaning of a `fence-peer` exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,14 +53,14 @@ fn interpret_exit_code(exit: Option<u8>, is_good: bool) -> Option<(FenceResult, 
 
 impl Resource {
     /// The strictest fencing policy of all peers, for the state rules. A volume without a disk gets `dont-care`.
-    pub(super) fn fencing_rule(&self, volume: VolumeIndex) -> Fencing {
+    pub(in crate::replica) fn fencing_rule(&self, volume: VolumeIndex) -> Fencing {
         let policies = self.peers.iter().map(|peer| peer.settings.fencing);
         policies.max().filter(|_| self.volumes[volume].disk_state >= DiskState::Inconsistent).unwrap_or_default()
     }
 
     /// True if an attaching consistent disk needs the peer, the fence handler or the cluster log to confirm that it is
     /// UpToDate.
-    pub(super) fn needs_fence(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn needs_fence(&self, volume: VolumeIndex) -> bool {
         let awaits_record =
             self.lease.gate().is_managed() && self.role == Role::Secondary && self.lease.is_in_sync_set().is_none();
         awaits_record
@@ -98,7 +98,7 @@ impl Resource {
     }
 
     /// With a fencing policy, restores an absent peer's Outdated state from the metadata of a newly attached disk.
-    pub(super) fn restore_outdated_peers(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn restore_outdated_peers(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             let is_unknown = view.conn < ConnectionState::WfReportParams && view.pdsk == DiskState::Unknown;
@@ -110,7 +110,7 @@ impl Resource {
     }
 
     /// Freezes replies. This must happen before any work in flight on the lost link is abandoned.
-    pub(super) fn freeze_for_fencing(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn freeze_for_fencing(&mut self, peer: PeerIndex) {
         if self.lease.freeze() {
             let name = self.peers[peer].settings.name.clone();
             self.log(LogLevel::Warn, format!("I/O is suspended until {name} is fenced"));
@@ -118,7 +118,7 @@ impl Resource {
     }
 
     /// Starts fencing after a link has ended, if this node is Primary and the peer's disk state is unknown.
-    pub(super) fn fence_lost_peer(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn fence_lost_peer(&mut self, peer: PeerIndex) {
         let is_lost = |volume: VolumeIndex| self.view(volume, peer).pdsk >= DiskState::Unknown;
         if self.role == Role::Primary && self.volumes.indices().any(is_lost) {
             self.begin_fence(peer);
@@ -126,7 +126,7 @@ impl Resource {
     }
 
     /// Runs `fence-peer` unless it is already running. Under a cluster manager, reports the lost replica instead.
-    pub(super) fn begin_fence(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn begin_fence(&mut self, peer: PeerIndex) {
         let is_asked = self.lease.gate().is_managed() || self.peers[peer].settings.fencing != Fencing::DontCare;
         if self.peers[peer].changes.fence.is_some() || !is_asked {
             return;
@@ -271,7 +271,7 @@ impl Resource {
     }
 
     /// Thaws a frozen Primary that is being demoted. A volume without out-of-sync blocks needs no new generation.
-    pub(super) fn thaw_for_demotion(&mut self) {
+    pub(in crate::replica) fn thaw_for_demotion(&mut self) {
         for peer in self.peers.indices() {
             for volume in self.volumes.indices() {
                 let has_written = self.bits_left(volume, peer) > 0;
@@ -293,7 +293,13 @@ impl Resource {
     }
 
     /// Runs `pri-on-incon-degr` when a Primary has just lost its last UpToDate disk.
-    pub(super) fn run_degraded_primary_handler(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
+    pub(in crate::replica) fn run_degraded_primary_handler(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        old: View,
+        new: View,
+    ) {
         let has_none = |view: View| {
             view.role == Role::Primary && view.disk < DiskState::UpToDate && view.pdsk < DiskState::UpToDate
         };

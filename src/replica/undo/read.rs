@@ -9,8 +9,7 @@ use bytes::Bytes;
 
 use super::context::Context;
 use super::snapshot::{Snapshots, StoreOperation};
-use super::snapshot_store::StoreStep;
-use super::state::SplitBrainState;
+use super::store::StoreStep;
 use crate::model::ids::RequestId;
 use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES, Sector, SectorRange};
 use crate::replica::action::{Action, Area, DiskOperation, LogLevel, RequestError};
@@ -18,6 +17,7 @@ use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::{VolumeIndex, key};
 use crate::replica::output::Output;
+use crate::replica::undo::state::UndoState;
 
 /// The largest piece of a snapshot read, in sectors.
 const PIECE_SECTORS: u64 = 2048;
@@ -112,7 +112,7 @@ impl Snapshots {
     }
 }
 
-impl SplitBrainState {
+impl UndoState {
     /// The volume whose snapshot is being read.
     pub(in crate::replica) fn undo_read_volume(&self, read: UndoReadKey) -> VolumeIndex {
         self.undo_reads[read].volume

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use super::View;
 use crate::control::status::Parting;
 use crate::generation::{self, HistoryRules, Tuple};
 use crate::metadata::layout::Format;
@@ -16,8 +15,9 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::rules::pair::verify::is_verify;
+use crate::replica::state::View;
 use crate::replica::state::tenure::OnLoss;
-use crate::replica::verify::is_verify;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{Packet, UuidFlags, Uuids};
 
@@ -51,7 +51,13 @@ impl Resource {
         self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.peer_index(node))
     }
 
-    pub(super) fn generation_after_change(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
+    pub(in crate::replica) fn generation_after_change(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        old: View,
+        new: View,
+    ) {
         let lost = has_contents(old.pdsk) && !has_contents(new.pdsk);
         let has_primary = new.role == Role::Primary || new.peer == Role::Primary;
         // The peer's disk failed a write but stays attached. It gets no more writes, and its superblock may not show
@@ -134,7 +140,7 @@ impl Resource {
 
     /// Starts a new generation for writes that only this node will have. If the reply gate says to wait, marks it as
     /// due instead.
-    pub(super) fn continue_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn continue_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         match self.on_replica_lost(peer) {
             OnLoss::Continue => self.begin_generation_alone(volume, peer),
             OnLoss::Wait => {
@@ -265,7 +271,7 @@ impl Resource {
     }
 
     /// Releases the replies that waited for the peer's new generation, because the peer has started it or is gone.
-    pub(super) fn stop_waiting_for_peer_uuid(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn stop_waiting_for_peer_uuid(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].generations.peer_uuid_deadline.take().is_some() {
             self.release_frozen(volume);
         }
@@ -311,7 +317,7 @@ impl Resource {
 
     /// Starts a new generation before continuing without the peer: always if the cluster manager has supplied one,
     /// otherwise if the peer may have the current one.
-    pub(super) fn begin_generation_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn begin_generation_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.volumes[volume].generations.next_uuid.is_some() {
             self.peers[peer].volumes[volume].handshake.target_may_be_done = false;
             return self.begin_generation(volume, peer);
@@ -395,7 +401,11 @@ impl Resource {
 
     /// Changes the generation on promotion if a former Primary without a good disk may return knowing the current one.
     /// That node must see that the data has changed, or it would retransmit its old writes over newer ones.
-    pub(super) fn change_generation_after_diskless_primary(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn change_generation_after_diskless_primary(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+    ) {
         if !std::mem::take(&mut self.peers[peer].volumes[volume].handshake.peer_may_have_read)
             && !self.has_continuation(volume)
         {

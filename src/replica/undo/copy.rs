@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use super::context::{Context, Outcome};
 use super::snapshot::{Snapshots, StoreOperation};
-use super::snapshot_store::StoreStep;
+use super::store::StoreStep;
 use crate::bitmap::Bitmap;
 use crate::model::ids::Ticket;
 use crate::model::mutants::Mutant;

@@ -42,10 +42,6 @@
 //!
 //! `promotion` decides which node may be Primary, and `generation` handles two Primaries that were disconnected.
 
-use super::conflicts::Kind;
-use super::reply::Frozen;
-use super::write::Stage;
-use super::{Local, Net, Write};
 use crate::model::ids::VolumeNumber;
 use crate::model::state::Role;
 use crate::model::units::SectorRange;
@@ -56,6 +52,10 @@ use crate::replica::disk::error::Attempt;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
 use crate::replica::receiver::peer_write::WriteHeader;
+use crate::replica::request::conflicts::Kind;
+use crate::replica::request::reply::Frozen;
+use crate::replica::request::write::Stage;
+use crate::replica::request::{Local, Net, Write};
 use crate::replica::volume::Owner;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, Packet, ReplicationProtocol};
@@ -169,7 +169,7 @@ impl Resource {
     }
 
     /// Decides the peer writes that conflict with `own`, after `own` has completed on the local disk.
-    pub(super) fn resolve_conflicts(&mut self, own: WriteKey) {
+    pub(in crate::replica) fn resolve_conflicts(&mut self, own: WriteKey) {
         for write in self.requests.writes[own].conflicting_peer_writes.clone() {
             self.resolve_conflict(write, own);
         }
@@ -229,7 +229,7 @@ impl Resource {
     }
 
     /// Drops the peer writes that conflicted with `own` once `own` is acknowledged: the peer has finished them by then.
-    pub(super) fn drop_conflicting_writes(&mut self, own: WriteKey) {
+    pub(in crate::replica) fn drop_conflicting_writes(&mut self, own: WriteKey) {
         for write in std::mem::take(&mut self.requests.writes[own].conflicting_peer_writes) {
             self.end_write_conflict(write);
         }
@@ -342,7 +342,7 @@ impl Resource {
 
     /// Restarts a write that got RetryWrite, once its local I/O is done and the conflicting peer write has arrived.
     /// Returns true if a new write has replaced it.
-    pub(super) fn restart_if_retry_due(&mut self, write: WriteKey) -> bool {
+    pub(in crate::replica) fn restart_if_retry_due(&mut self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
         let is_retry_due = state.net.contains(&Net::Retry) && state.local != Local::Running;
         let theirs = |volume: VolumeIndex, range| self.volumes[volume].conflicts.holders(range, Kind::PeerWrite);
@@ -356,7 +356,7 @@ impl Resource {
     /// True if a write from a lost peer waits for this locally finished write, which must then let it pass and be
     /// retried. The peer may have completed its write long ago, so it must not overwrite an acknowledged one. Also, the
     /// local write may be frozen until the peer reconnects, which requires the peer's writes to finish.
-    pub(super) fn blocks_peer_write(&self, write: WriteKey) -> bool {
+    pub(in crate::replica) fn blocks_peer_write(&self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
         let is_gone = |peer: PeerIndex| {
             self.peers[peer].link().is_none() && state.epoch[peer].is_none() && self.allows_two_primaries(peer)
@@ -377,7 +377,7 @@ impl Resource {
 
     /// Replaces a write with a copy queued behind all waiting I/O. Its extents stay pinned, because the disks differ
     /// until it is redone.
-    pub(super) fn restart_at_queue_end(&mut self, old: WriteKey) {
+    pub(in crate::replica) fn restart_at_queue_end(&mut self, old: WriteKey) {
         let state = &mut self.requests.writes[old];
         let (volume, range) = (state.volume, state.range);
         let mut again = Write::new(state.parent, volume, range, state.content.clone(), state.fua);
@@ -398,7 +398,7 @@ impl Resource {
     }
 
     /// After a disconnect, stops writes that got RetryWrite from waiting for a peer write that never arrived.
-    pub(super) fn abort_retries(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn abort_retries(&mut self, peer: PeerIndex) {
         let writes = self.requests.writes.iter().filter(|(_, write)| write.net[peer] == Net::Retry);
         for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {
             self.on_peer_result(write, peer, Net::Lost);

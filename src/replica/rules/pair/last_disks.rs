@@ -19,7 +19,6 @@
 //!
 //! Not here: the comparison (`generation::freshness`), the record on storage (`known_generations`).
 
-use super::View;
 use crate::control::refusal::StateRefusal;
 use crate::generation::{self, Freshness, LastDisk, RefuseReason, Tuple};
 use crate::metadata::flags::DeviceFlags;
@@ -30,6 +29,7 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::state::View;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{Packet, UuidFlags, Uuids};
 
@@ -91,7 +91,7 @@ impl Resource {
         self.tracks_last_disks() && self.has_feature(peer, Features::LAST_DISK)
     }
 
-    pub(super) fn tracks_last_disks(&self) -> bool {
+    pub(in crate::replica) fn tracks_last_disks(&self) -> bool {
         !self.lease.gate().is_managed() && self.sole_peer().is_some() && !Mutant::IgnoreDetachedDisk.active()
     }
 
@@ -168,7 +168,7 @@ impl Resource {
     }
 
     /// Sends the record of this node's disk if that is not attached. A state packet follows.
-    pub(super) fn send_last_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn send_last_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.volumes[volume].disk_state < DiskState::Negotiating && self.exchanges_last_disk(peer) {
             self.send(peer, Stream::Data, volume, &Packet::Uuids(encode(self.own_record(volume))));
         }
@@ -197,7 +197,7 @@ impl Resource {
 /// Using the records of last seen generations to detect a stale disk.
 impl Resource {
     /// Whether the peer's disk was last seen with data that this node's disk lacks.
-    pub(super) fn is_known_stale(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn is_known_stale(&self, volume: VolumeIndex) -> bool {
         if self.is_multi_copy() {
             return false;
         }
@@ -211,7 +211,7 @@ impl Resource {
     }
 
     /// Outdates the disks of a disconnected Secondary that are known to be stale.
-    pub(super) fn outdate_stale_disks(&mut self) {
+    pub(in crate::replica) fn outdate_stale_disks(&mut self) {
         let is_alone = self.peers.iter().all(|peer| peer.link().is_none());
         for volume in self.volumes.indices() {
             let is_trusted = self.volumes[volume].disk_state > DiskState::Outdated;
@@ -222,14 +222,14 @@ impl Resource {
         }
     }
 
-    pub(super) fn log_stale_disk(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn log_stale_disk(&mut self, volume: VolumeIndex) {
         let Some(peer) = self.peers.sole_peer() else { return };
         let (number, name) = (self.volumes[volume].settings.number, &peer.settings.name);
         self.log(LogLevel::Warn, format!("volume {number}: this disk is Outdated: the disk on {name} has newer data"));
     }
 
     /// Whether the peer's record proves that its detached disk has nothing that this node's disk lacks.
-    pub(super) fn is_proven_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn is_proven_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let record = self.peers[peer].volumes[volume].handshake.detached_disk;
         let is_current = |own: Tuple| generation::freshness(&own, record) == Freshness::Current;
         matches!(record, LastDisk::Exact(_))
@@ -237,14 +237,14 @@ impl Resource {
             && self.own_identifiers(volume).is_some_and(is_current)
     }
 
-    pub(super) fn is_connected_with_records(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn is_connected_with_records(&self, volume: VolumeIndex) -> bool {
         let is_connected = |peer: PeerIndex| self.view(volume, peer).conn >= ConnectionState::Connected;
         self.peers.indices().any(|peer| is_connected(peer) && self.exchanges_last_disk(peer))
     }
 
     /// Whether a Primary may attach a disk that might lack writes, because the peer's disk is not UpToDate either and a handshake
     /// can find the newer one. Without this, each disk would wait for the other.
-    pub(super) fn may_compare_with_stale_peer(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn may_compare_with_stale_peer(&self, volume: VolumeIndex) -> bool {
         let exposed = self.volumes[volume].generations.exposed;
         self.is_connected_with_records(volume)
             && self
@@ -321,7 +321,7 @@ impl Resource {
     }
 
     /// The refusal for a Primary that attaches a disk which is not UpToDate while it reaches no other good one.
-    pub(super) fn refuse_old_disk_of_primary(&self, volume: VolumeIndex) -> Refusal {
+    pub(in crate::replica) fn refuse_old_disk_of_primary(&self, volume: VolumeIndex) -> Refusal {
         let (code, state) = (StateRefusal::NoUpToDateDisk, &self.volumes[volume]);
         let message =
             format!("{}: this disk is {}, and this node is Primary", code.text(), state.backing.metadata_disk_state());
@@ -331,7 +331,7 @@ impl Resource {
 
     /// Whether this node has begun a generation without a peer that it still sees as UpToDate. That peer has refused a write, and
     /// its state packet has not arrived yet.
-    pub(super) fn has_generation_unknown_to_peer(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn has_generation_unknown_to_peer(&self, volume: VolumeIndex) -> bool {
         self.own_identifiers(volume).is_some_and(|own| !own.bitmap.is_none())
             && self.sole_peer().is_some_and(|peer| self.is_peer_up_to_date(volume, peer))
     }

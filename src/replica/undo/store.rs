@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use super::context::{Context, Outcome};
+use super::read::UndoReadKey;
 use super::snapshot::{DiskMark, Snapshots, StoreOperation};
-use super::snapshot_read::UndoReadKey;
-use super::state::SplitBrainState;
 use crate::model::ids::Ticket;
 use crate::replica::action::Action;
 use crate::replica::index::VolumeIndex;
+use crate::replica::undo::state::UndoState;
 
 /// A store operation in flight.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,7 @@ pub(super) enum StoreStep {
     Remove,
 }
 
-impl SplitBrainState {
+impl UndoState {
     /// The volume of a store operation in flight.
     pub(in crate::replica) fn store_volume(&self, ticket: Ticket) -> VolumeIndex {
         self.store_operations[ticket].volume

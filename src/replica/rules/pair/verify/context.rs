@@ -13,8 +13,8 @@ use crate::replica::range_locks::RangeLocks;
 use crate::replica::receiver::state::PeerReceiver;
 use crate::replica::resync::state::PeerVolumeResync;
 use crate::replica::settings::PeerSettings;
-use crate::replica::split_brain::snapshot::Snapshots;
 use crate::replica::state::View;
+use crate::replica::undo::snapshot::Snapshots;
 use crate::wire::auth::Hash;
 
 /// The first protocol version whose P_SYNC_PARAM carries `verify-alg`.

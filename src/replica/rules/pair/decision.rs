@@ -3,7 +3,6 @@
 //! Both nodes run the same rules on the same exchanged facts with the sides swapped, so they reach complementary
 //! results. The deciding rule is logged and kept for `why`.
 
-use super::{Origin, View};
 use crate::control::refusal::StateRefusal;
 use crate::generation::{
     self, AfterSplitBrain0, AfterSplitBrain1, AfterSplitBrain2, Context, Outcome, Policies, RefuseReason, RoleConflict,
@@ -15,7 +14,8 @@ use crate::replica::action::LogLevel;
 use crate::replica::admin::handler::Handler;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::lease::in_sync_set::Roles;
-use crate::replica::split_brain::snapshot_create::discards;
+use crate::replica::state::{Origin, View};
+use crate::replica::undo::create::discards;
 use crate::wire::framing::Features;
 use crate::wire::packet::AfterSplitBrain;
 
@@ -594,7 +594,7 @@ impl Resource {
         if is_compared && (old.conn < C::Connected || old.disk == DiskState::Negotiating && new.disk != old.disk) {
             self.volumes[volume].receiver.on_disk_compared();
         }
-        if self.role == Role::Primary && theirs.role == Role::Primary && !self.rules(volume).allow_two_primaries {
+        if self.role == Role::Primary && theirs.role == Role::Primary && !self.constraints(volume).allow_two_primaries {
             // The peer did not ask before its promotion, or did not wait for the reply.
             let message = format!("{}: the peer is Primary too", StateRefusal::TwoPrimaries);
             return self.refuse_incompatible_state(peer, &message);

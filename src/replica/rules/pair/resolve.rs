@@ -8,7 +8,7 @@ use crate::model::state::ConnectionState;
 use crate::replica::Resource;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::split_brain::resolution::Decision;
+use crate::replica::rules::pair::split_brain::resolution::Decision;
 
 impl Resource {
     /// Connects with the operator's decision. `settle_resolving` replies.
@@ -50,7 +50,7 @@ impl Resource {
     }
 
     /// Replies to the resolve command once the resync runs, or once the connection attempt has stopped.
-    pub(super) fn settle_resolving(&mut self) {
+    pub(in crate::replica) fn settle_resolving(&mut self) {
         use ConnectionState as C;
         let Some(id) = self.commands.resolving else { return };
         let volumes = self.volumes.indices();

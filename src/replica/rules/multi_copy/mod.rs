@@ -49,7 +49,7 @@ mod remote_reads;
 mod repair;
 mod report;
 mod role;
-pub(super) mod state;
+pub(in crate::replica) mod state;
 mod states;
 mod status;
 mod verify;
@@ -59,11 +59,11 @@ mod writes;
 #[cfg(test)]
 mod tests;
 
-use super::Resource;
-use super::action::Action;
-use super::index::PEER_SLOTS;
-use super::settings::Settings;
 use crate::model::time::Instant;
+use crate::replica::Resource;
+use crate::replica::action::Action;
+use crate::replica::index::PEER_SLOTS;
+use crate::replica::settings::Settings;
 
 /// The settings that only a multi-copy resource has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -126,13 +126,13 @@ impl Resource {
     }
 
     /// Has `settle_sessions` run before the event ends.
-    pub(super) fn note_copy_change(&mut self) {
+    pub(in crate::replica) fn note_copy_change(&mut self) {
         self.copies.schedule.note_change();
         self.out.needs_another_pass = true;
     }
 
     /// Starts all work that has become possible, and repeats until nothing changes.
-    pub(super) fn settle_multi_copy(&mut self) {
+    pub(in crate::replica) fn settle_multi_copy(&mut self) {
         loop {
             let before = self.out.actions.len();
             self.out.needs_another_pass = false;

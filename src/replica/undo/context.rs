@@ -1,20 +1,20 @@
 //! What the undo snapshots borrow from the resource for one call, and what they ask it to do afterwards.
 
-use super::snapshot_create::Purpose;
-use super::state::SplitBrainState;
+use super::create::Purpose;
 use crate::bitmap::Bitmap;
 use crate::model::ids::{NodeId, Ticket};
 use crate::replica::disk::io::LocalDisk;
 use crate::replica::event::DiskError;
 use crate::replica::index::PeerIndex;
 use crate::replica::output::Output;
+use crate::replica::undo::state::UndoState;
 
 /// The services and facts for the snapshots of one volume.
 #[derive(Debug)]
 pub(in crate::replica) struct Context<'a> {
     pub(in crate::replica) out: &'a mut Output,
     pub(in crate::replica) disk: LocalDisk<'a>,
-    pub(in crate::replica) io: &'a mut SplitBrainState,
+    pub(in crate::replica) io: &'a mut UndoState,
     pub(in crate::replica) resource_name: &'a str,
     pub(in crate::replica) is_managed: bool,
     /// Present if a snapshot was in creation when the call began.

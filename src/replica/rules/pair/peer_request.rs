@@ -5,7 +5,6 @@
 //! refuses.
 
 use super::managed_invalidate::AFTER_RECONNECT;
-use super::{Origin, View, transition};
 use crate::control::refusal::StateRefusal;
 use crate::model::ids::CommandId;
 use crate::model::mutants::Mutant;
@@ -15,8 +14,9 @@ use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::rules::pair::verify::VerifyRange;
 use crate::replica::settings::Fencing;
-use crate::replica::verify::VerifyRange;
+use crate::replica::state::{Origin, View, transition};
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{Packet, StateChange};
 
@@ -94,7 +94,13 @@ impl Resource {
         }
     }
 
-    pub(super) fn request_promotion(&mut self, volume: VolumeIndex, peer: PeerIndex, forced: bool, id: CommandId) {
+    pub(in crate::replica) fn request_promotion(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        forced: bool,
+        id: CommandId,
+    ) {
         let mut mask = StateWord::default().with_role(ROLE_MASK);
         let mut value = StateWord::default().with_role(Role::Primary.number());
         if forced {
@@ -150,7 +156,7 @@ impl Resource {
         self.view(volume, peer).pdsk == DiskState::UpToDate && !self.is_invalidate_remote_pending(volume, peer)
     }
 
-    pub(super) fn is_invalidate_remote_pending(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn is_invalidate_remote_pending(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let request = self.peers[peer].changes.request.as_ref();
         request.is_some_and(|it| it.volume == volume && matches!(it.agreement, RequestedChange::InvalidateRemote(_)))
     }
@@ -251,7 +257,7 @@ impl Resource {
     }
 
     /// Resolves the outstanding state change request after the connection is lost.
-    pub(super) fn abort_change_request(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn abort_change_request(&mut self, peer: PeerIndex) {
         self.peers[peer].changes.ignores_next_reply = false;
         let Some(PeerRequest { volume, agreement }) = self.peers[peer].changes.request.take() else { return };
         match agreement {
@@ -338,7 +344,7 @@ impl Resource {
         // A Primary that misses the reply keeps using its disk. So only validate here, and start the new generation
         // when it reports the disk gone.
         let changed = match old.peer == Role::Primary && new.pdsk == DiskState::Failed {
-            true => transition(old, new, self.rules(volume), Origin::Requested).map(|_| ()),
+            true => transition(old, new, self.constraints(volume), Origin::Requested).map(|_| ()),
             false => self.change(volume, peer, new, Origin::Requested),
         };
         self.volumes[volume].openers = openers;

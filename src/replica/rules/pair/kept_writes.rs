@@ -41,7 +41,7 @@ impl Resource {
         link.incarnation().filter(|_| has_all && !link.is_peer_disconnecting() && !self.lease.awaits_manager())
     }
 
-    pub(super) fn is_peer_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn is_peer_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let view = self.view(volume, peer);
         (view.conn, view.peer, view.pdsk) == (ConnectionState::Connected, Role::Secondary, DiskState::UpToDate)
     }
@@ -62,7 +62,7 @@ impl Resource {
 
     /// Keeps the unconfirmed writes of an ended link for retransmission, if possible. Returns the writes that are not
     /// kept. `are_unordered` is true if they were sent as unordered writes.
-    pub(super) fn keep(
+    pub(in crate::replica) fn keep(
         &mut self,
         peer: PeerIndex,
         start: Option<Incarnation>,
@@ -81,7 +81,7 @@ impl Resource {
     }
 
     /// True if writes await retransmission to any peer. No other write may start before them.
-    pub(super) fn keeps_writes(&self) -> bool {
+    pub(in crate::replica) fn keeps_writes(&self) -> bool {
         self.peers.iter().any(|peer| peer.kept.is_some())
     }
 

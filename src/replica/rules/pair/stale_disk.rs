@@ -23,7 +23,7 @@ pub(in crate::replica) enum Staleness {
 pub(in crate::replica) struct DiskSide {
     pub(in crate::replica) record: RecordMessage,
     pub(in crate::replica) tuple: Tuple,
-    pub(super) is_inconsistent: bool,
+    pub(in crate::replica) is_inconsistent: bool,
     /// Applications use this disk.
     pub(in crate::replica) is_serving: bool,
 }
@@ -38,7 +38,7 @@ pub(in crate::replica) struct Finding {
 }
 
 /// What the record `witness` says about the disk with the record `disk`.
-pub(super) fn staleness(disk: &RecordMessage, witness: &RecordMessage) -> Option<Staleness> {
+pub(in crate::replica) fn staleness(disk: &RecordMessage, witness: &RecordMessage) -> Option<Staleness> {
     if witness.peer_disk == disk.disk {
         return (disk.counter < witness.peer_counter).then_some(Staleness::Reverted);
     }
@@ -64,7 +64,7 @@ fn staleness_of(disk: &DiskSide, witness: &DiskSide, is_witness_current: bool) -
 }
 
 /// Checks both disks. `strategy` is what the generations say; `None` leaves it as it is.
-pub(super) fn find_stale_disks(own: &DiskSide, peer: &DiskSide, strategy: Strategy) -> Option<Finding> {
+pub(in crate::replica) fn find_stale_disks(own: &DiskSide, peer: &DiskSide, strategy: Strategy) -> Option<Finding> {
     use Strategy as S;
     let is_blank = own.tuple.current.is_just_created() || peer.tuple.current.is_just_created();
     let is_refused = matches!(strategy, S::Unrelated | S::NeedsProtocol(_) | S::NeedsFeature { .. });

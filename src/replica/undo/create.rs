@@ -1,9 +1,9 @@
 //! Creates an undo snapshot: opens its store, copies the differing blocks, and seals it. `snapshot` shows the stages.
 
 use super::context::{Context, Outcome};
+use super::copy::{Copies, RUN_BLOCKS_MAX};
 use super::snapshot::{DiskMark, Live, SnapshotFacts, Snapshots, StoreOperation, WriteQueue};
-use super::snapshot_copy::{Copies, RUN_BLOCKS_MAX};
-use super::snapshot_store::StoreStep;
+use super::store::StoreStep;
 use crate::generation::{Strategy, Tuple};
 use crate::model::generation_id::GenerationId;
 use crate::model::state::{ConnectionState, DiskState};

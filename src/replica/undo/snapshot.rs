@@ -4,7 +4,7 @@
 //! target of a resync that discards local writes, once the source's bitmap has arrived:
 //!   Opening ─▶ Draining ─▶ Copying (the union of both bitmaps) ─▶ Finishing ─▶ Flushing ─▶ Sealing ─▶ live
 //!   then the local bitmap is sent
-//! live: a write to a block that is not in the store yet waits until its old content is durable there (`snapshot_copy`)
+//! live: a write to a block that is not in the store yet waits until its old content is durable there (`copy`)
 //! ```
 //!
 //! After an `invalidate`, every block is resynced. Only those that differed before are copied in advance. If even that
@@ -27,9 +27,9 @@
 use bytes::Bytes;
 
 use super::context::Context;
-use super::snapshot_copy::{Copies, HeldWrite};
-use super::snapshot_create::Draft;
-use super::snapshot_store::StoreStep;
+use super::copy::{Copies, HeldWrite};
+use super::create::Draft;
+use super::store::StoreStep;
 use crate::metadata::superblock::Superblock;
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::Ticket;

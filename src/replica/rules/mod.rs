@@ -1,0 +1,4 @@
+//! The two sets of replication rules.
+
+pub(super) mod multi_copy;
+pub(super) mod pair;

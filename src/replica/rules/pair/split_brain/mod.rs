@@ -1,0 +1,12 @@
+//! Split-brain resolution. `undo` saves the data that it discards.
+//!
+//! Invariants: a Primary never has discard-my-data set. A resolution connection
+//! exists only while this node is StandAlone and listening.
+//!
+//! `state` holds the state. `divergence` reports both sides of a split brain, `resolution` carries an operator's
+//! decision to the peer, and `listener` receives one while StandAlone.
+
+pub mod divergence;
+pub(in crate::replica) mod listener;
+pub(in crate::replica) mod resolution;
+pub(in crate::replica) mod state;
