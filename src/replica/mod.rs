@@ -110,6 +110,7 @@ use crate::replica::rules::multi_copy::state::MultiCopyState;
 use crate::replica::rules::pair::verify::state::VerifyState;
 use crate::replica::settings::{PEERS_MAX, Settings};
 use crate::replica::undo::state::UndoState;
+use crate::replica::undo::store::StoreError;
 use crate::replica::volume::{Owner, Volume};
 
 /// A replicated resource on this node.
@@ -216,7 +217,7 @@ impl Resource {
             Event::CommandGivenUp(id) if self.is_multi_copy() => self.cancel_multi_copy_command(id),
             Event::CommandGivenUp(id) => self.cancel_command(id),
             Event::Disk { ticket, result } => self.on_disk(ticket, result),
-            Event::Stored { ticket, result } => self.on_stored(ticket, result),
+            Event::Stored { ticket, result } => self.on_stored(ticket, result.map_err(StoreError)),
             Event::SnapshotFound { volume, found } => self.volumes[VolumeIndex(volume)].snapshots.on_found(found),
             Event::SnapshotNumbersTaken { volume, last } => self.volumes[VolumeIndex(volume)].snapshots.skip_to(last),
             Event::SnapshotExpired { volume, number } => {

@@ -1,6 +1,7 @@
 //! The state of one volume: its disk, its range locks, and its waiting requests.
 
 use crate::bitmap::Bitmap;
+use crate::control::causes::DetachCause;
 use crate::model::ids::{NodeId, Ticket};
 use crate::model::state::DiskState;
 use crate::model::time::{Instant, earlier};
@@ -120,6 +121,11 @@ impl Volume {
     #[inline]
     pub(super) fn has_disk(&self) -> bool {
         self.disk.is_some() && self.disk_state >= DiskState::Negotiating
+    }
+
+    /// Why the state machine has dropped the disk, while the volume has none.
+    pub(super) fn detach_reason(&self) -> Option<&(DetachCause, String)> {
+        self.backing.detach_reason().filter(|_| self.disk_state <= DiskState::Failed)
     }
 
     /// The bitmap that has a slot for `node`, and that slot.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::control::causes::Causes;
 use crate::control::status::{
     Parting, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncSuspended, Suspended, VolumeStatus,
 };
@@ -11,8 +12,10 @@ use crate::model::time::Instant;
 use crate::model::units::BlockIndex;
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::Peer;
 use crate::replica::resync::progress::BLOCK_KIB;
 use crate::replica::settings::Fencing;
+use crate::replica::volume::Volume;
 use crate::wire::packet::ReplicationProtocol;
 
 /// The data socket backlog above which the link is reported as congested: one request of the largest size.
@@ -47,6 +50,17 @@ impl Resource {
             verified: self.verified_at(index),
             verify_of_copies: self.is_multi_copy().then(|| self.copies.verify_condition(index)),
         })
+    }
+
+    /// The rules, and the causes of the reasons in [`Self::status`].
+    pub(crate) fn causes(&self) -> Causes {
+        let of_peer = |peer: &Peer| Some((peer.settings.name.clone(), peer.connection.reason()?.cause()));
+        let of_disk = |volume: &Volume| Some((volume.settings.number.0, volume.detach_reason()?.0));
+        Causes {
+            is_multi_copy: self.is_multi_copy(),
+            peers: self.peers.iter().filter_map(of_peer).collect(),
+            disks: self.volumes.iter().filter_map(of_disk).collect(),
+        }
     }
 
     /// The resource's complete status at `now`, for display and checks.
@@ -128,7 +142,7 @@ impl Resource {
             open: state.openers > 0,
             nbd: Vec::new(),
             backing_dev: state.settings.backing_device.clone().filter(|_| state.disk.is_some()),
-            reason: state.backing.detach_reason().map(str::to_owned).filter(|_| state.disk_state <= DiskState::Failed),
+            reason: state.detach_reason().map(|(_, reason)| reason.clone()),
         }
     }
 
@@ -171,7 +185,7 @@ impl Resource {
             ap_in_flight: writes.map(|(_, write)| write.range.sectors).sum(),
             rs_in_flight: resync,
             epochs: (state.log.len() + state.receiver.epochs().open_epochs()) as u64,
-            reason: state.connection.reason(),
+            reason: state.connection.reason().map(ToString::to_string),
             away_ms: state.connection.away_since().map(|seen| now.since(seen).as_millis() as u64),
             path: None,
             volumes: self.volumes.indices().map(|volume| self.peer_volume_status(volume, peer, now)).collect(),

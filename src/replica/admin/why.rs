@@ -13,9 +13,10 @@ mod connection;
 mod disk;
 mod replication;
 
-use self::connection::{connection, is_own_copy_left_behind, unannounced_volumes};
+use self::connection::{connection, unannounced_volumes};
 use self::disk::{disk, restore_data_command};
 use self::replication::replication;
+use crate::control::causes::{Causes, DisconnectCause};
 use crate::control::copies::CopyStatus;
 use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::model::state::{ConnectionState, DiskState, Role};
@@ -43,13 +44,23 @@ pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
 
 /// As [`explain`]. With the `copies` of a multi-copy resource, it leaves out what the warnings about those explain.
 pub(crate) fn explain_with(status: &ResourceStatus, copies: Option<&CopyStatus>) -> Vec<Explanation> {
-    let is_multi_copy = copies.is_some() || status.shows_multi_copy_rules();
+    explain_with_causes(status, &Causes::of_released(status), copies)
+}
+
+/// As [`explain`], with the causes that the replica has reported, and the `copies` of a multi-copy resource.
+pub(crate) fn explain_with_causes(
+    status: &ResourceStatus,
+    causes: &Causes,
+    copies: Option<&CopyStatus>,
+) -> Vec<Explanation> {
+    let is_multi_copy = copies.is_some() || causes.is_multi_copy;
     // Without the cluster's record of the copies, no host connects and none is promoted.
     let is_recorded = copies.is_none_or(|copies| !copies.copies.is_empty());
     let is_offline =
         |peer: &PeerStatus| copies.iter().flat_map(|it| &it.copies).any(|it| it.is_offline && it.node == peer.name);
     let mut found = suspended(status, is_multi_copy);
-    let is_left_behind = is_own_copy_left_behind(status);
+    let is_left_behind =
+        status.peers.iter().any(|peer| matches!(causes.of_peer(peer), Some(DisconnectCause::LeftBehind(_))));
     // The explanations of an old disk assume a single peer, which cannot be reached.
     let is_explained = |disk: DiskState| !(is_multi_copy || is_left_behind) || disk <= DiskState::Failed;
     for volume in status.volumes.iter().filter(|volume| is_explained(volume.disk)) {
@@ -57,11 +68,11 @@ pub(crate) fn explain_with(status: &ResourceStatus, copies: Option<&CopyStatus>)
         // A volume that the peer lacks cannot get data from there, and `connection` already explains it.
         let is_missing_on_peer = peer.is_some_and(|(peer, _)| unannounced_volumes(peer).contains(&volume.number));
         if !is_missing_on_peer || volume.disk <= DiskState::Failed {
-            found.extend(disk(status, volume, peer));
+            found.extend(disk(status, volume, causes.of_disk(volume), peer));
         }
     }
     for peer in status.peers.iter().filter(|peer| is_recorded && !is_offline(peer)) {
-        found.extend(connection(status, peer));
+        found.extend(connection(status, peer, causes.of_peer(peer)));
         for volume in peer.volumes.iter().filter(|it| !is_multi_copy || it.replication > ConnectionState::Connected) {
             match causes::stalled(status, peer, volume) {
                 Some(stalled) => found.push(stalled),

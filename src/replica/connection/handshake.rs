@@ -14,6 +14,7 @@ use super::Failure;
 use super::digests::{Digests, NamedHash};
 use super::link::{Link, Phase};
 use super::state::Connection;
+use crate::control::causes::DisconnectCause;
 use crate::model::member::{Incarnation, Introduction};
 use crate::replica::output::Output;
 use crate::replica::random::Random;
@@ -133,22 +134,24 @@ impl Link {
             (Phase::Cluster, Packet::Introduction(theirs)) => Ok(Outcome::ClusterHandshake(theirs)),
             (Phase::Challenge(_), other) => {
                 let reason = format!("expected AuthChallenge packet, received: {}", name(&other));
-                Err(Failure::Refused(format!("{reason}; is cram-hmac-alg set on both nodes?")))
+                Err(Failure::Refused(
+                    DisconnectCause::Authentication.with(format!("{reason}; is cram-hmac-alg set on both nodes?")),
+                ))
             }
-            (Phase::Response(_), other) => {
-                Err(Failure::protocol_error(format!("expected AuthResponse packet, received: {}", name(&other))))
-            }
+            (Phase::Response(_), other) => Err(Failure::protocol_error(
+                DisconnectCause::Authentication
+                    .with(format!("expected AuthResponse packet, received: {}", name(&other))),
+            )),
             (Phase::Protocol, Packet::AuthChallenge(_)) => {
                 let reason = "the peer requires authentication, but cram-hmac-alg is not set on this node";
-                Err(Failure::OptionMismatch(reason.into()))
+                Err(Failure::OptionMismatch(DisconnectCause::Authentication.with(reason)))
             }
             (_, other) => Err(Failure::protocol_error(format!("unexpected {} during the handshake", name(&other)))),
         }
     }
 
     fn on_features(&mut self, context: &mut Context<'_>, theirs: &ConnectionFeatures) -> Result<Outcome, Failure> {
-        let (version, features) =
-            context.own_features.agree(theirs).map_err(|error| Failure::Refused(error.to_string()))?;
+        let (version, features) = context.own_features.agree(theirs).map_err(|error| Failure::Refused(error.into()))?;
         let challenge = context.random.challenge();
         (self.version, self.features) = (version, features);
         self.data_reader.agree(version, features);
@@ -156,7 +159,7 @@ impl Link {
         if version < 100 && context.volumes > 1 {
             let reason =
                 format!("protocol version {version} supports one volume, but this resource has {}", context.volumes);
-            return Err(Failure::Refused(reason));
+            return Err(Failure::Refused(DisconnectCause::ProtocolVersion.with(reason)));
         }
         if context.digests.authentication.is_none() {
             return Ok(Outcome::Authenticated);
@@ -168,7 +171,7 @@ impl Link {
 
     fn on_challenge(&mut self, context: &mut Context<'_>, own: [u8; 64], theirs: &Bytes) -> Result<Outcome, Failure> {
         if equal(&own, theirs) {
-            return Err(Failure::Refused("Peer presented the same challenge!".into()));
+            return Err(Failure::Refused(DisconnectCause::Authentication.with("Peer presented the same challenge!")));
         }
         let (algorithm, secret) = context.digests.authentication.as_ref().expect("or no challenge is expected");
         self.send_connection(context.out, Stream::Data, &Packet::AuthResponse(algorithm.hmac(secret, theirs).into()));
@@ -186,7 +189,7 @@ impl Link {
     pub(in crate::replica) fn accept_options(&mut self, own: &Protocol, theirs: Protocol) -> Result<(), Failure> {
         if let Some(option) = differing_option(own, &theirs, self.version) {
             let reason = format!("incompatible {option} settings: make `{option}` the same on both nodes");
-            return Err(Failure::OptionMismatch(reason));
+            return Err(Failure::OptionMismatch(DisconnectCause::OptionMismatch.with(reason)));
         }
         self.store_options(theirs);
         self.phase = if self.has_feature(Features::GRANTS) { Phase::Cluster } else { Phase::Up };
@@ -227,10 +230,13 @@ fn check_response(digests: &Digests, own: &[u8; 64], theirs: &Bytes) -> Result<O
     let expected = algorithm.hmac(secret, own);
     if theirs.len() != expected.len() {
         let reason = "expected AuthResponse payload of wrong size: is cram-hmac-alg the same on both nodes?";
-        return Err(Failure::protocol_error(reason));
+        return Err(Failure::protocol_error(DisconnectCause::Authentication.with(reason)));
     }
     if !equal(&expected, theirs) {
-        return Err(Failure::Refused("Authentication of peer failed: is shared-secret the same on both nodes?".into()));
+        return Err(Failure::Refused(
+            DisconnectCause::Authentication
+                .with("Authentication of peer failed: is shared-secret the same on both nodes?"),
+        ));
     }
     Ok(Outcome::Authenticated)
 }

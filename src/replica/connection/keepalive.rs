@@ -169,7 +169,7 @@ impl Link {
         awaited_since: Option<Instant>,
     ) -> Result<(), Failure> {
         let now = out.now;
-        let timeout = |reason: &str| Err(Failure::Transient(ConnectionState::Timeout, reason.to_owned()));
+        let timeout = |reason: &str| Err(Failure::Transient(ConnectionState::Timeout, reason.into()));
         if !self.is_up() && self.handshake_deadline(settings) <= now {
             return timeout("the handshake timed out");
         }

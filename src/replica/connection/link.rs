@@ -164,7 +164,7 @@ impl Link {
         let state =
             if self.is_peer_disconnecting { ConnectionState::TearDown } else { ConnectionState::NetworkFailure };
         let stream = if self.data == socket { "data" } else { "meta" };
-        Some(Failure::Transient(state, format!("the {stream} connection ended: {reason}")))
+        Some(Failure::Transient(state, format!("the {stream} connection ended: {reason}").into()))
     }
 }
 

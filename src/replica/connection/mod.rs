@@ -13,7 +13,7 @@
 //! `state` holds the state, and `sockets` its life cycle. `establish` pairs two sockets into a `link`. `handshake`,
 //! `sizes`, `sync_parameters` and `nbd_port` exchange the parameters, and `digests` holds the hash functions. `sender`
 //! queues packets, `reader` decodes and throttles them, and `keepalive` has the timeouts. `rejoin` tracks a deliberate
-//! reconnect. `traffic` counts what arrives, for the progress checks.
+//! reconnect. `traffic` counts what arrives, for the progress checks. `reason` says why a connection ends.
 
 pub(crate) mod digests;
 pub(super) mod establish;
@@ -22,6 +22,7 @@ mod keepalive;
 pub(super) mod link;
 mod nbd_port;
 pub(super) mod reader;
+pub(super) mod reason;
 mod rejoin;
 pub(super) mod sender;
 pub(super) mod sizes;
@@ -33,6 +34,7 @@ mod traffic;
 use std::time::Duration;
 
 use crate::model::state::ConnectionState;
+use crate::replica::connection::reason::DisconnectReason;
 
 /// Pause before the first attempt after a connection was lost, so that the peer has noticed too.
 pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
@@ -41,17 +43,17 @@ pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) enum Failure {
     /// The failure may be transient: pass through this state, and reconnect.
-    Transient(ConnectionState, String),
+    Transient(ConnectionState, DisconnectReason),
     /// The remote end is refused: go StandAlone, unless it has yet to authenticate.
-    Refused(String),
+    Refused(DisconnectReason),
     /// An option that must be equal differs: go StandAlone, unless the options have just changed.
-    OptionMismatch(String),
+    OptionMismatch(DisconnectReason),
     /// Disconnect for this reason, and stay StandAlone.
-    Fatal(String),
+    Fatal(DisconnectReason),
 }
 
 impl Failure {
-    fn protocol_error(reason: impl Into<String>) -> Self {
+    fn protocol_error(reason: impl Into<DisconnectReason>) -> Self {
         Self::Transient(ConnectionState::ProtocolError, reason.into())
     }
 }

@@ -97,11 +97,7 @@ impl Link {
         }
         let reader = if stream == Stream::Data { &mut self.data_reader } else { &mut self.meta_reader };
         reader.next().map_err(|error| {
-            if error.is_final() {
-                Failure::Refused(error.to_string())
-            } else {
-                Failure::protocol_error(error.to_string())
-            }
+            if error.is_final() { Failure::Refused(error.into()) } else { Failure::protocol_error(error) }
         })
     }
 

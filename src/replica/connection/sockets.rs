@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::establish::{Establish, Step, Timeouts, perform};
 use super::link::Link;
+use super::reason::DisconnectReason;
 use super::state::{Connection, Sockets};
 use crate::model::ids::SocketId;
 use crate::model::time::Instant;
@@ -97,7 +98,7 @@ impl Connection {
             (None, Some(why)) => format!(" (the last connection ended: {why})"),
             (None, None) => String::new(),
         };
-        self.reason = Some(format!("cannot reach {}: {reason}{before}", settings.name));
+        self.reason = Some(format!("cannot reach {}: {reason}{before}", settings.name).into());
         establish.on_dial_failed(now, jitter);
     }
 
@@ -137,7 +138,7 @@ impl Connection {
         let Sockets::Establishing(establish) = std::mem::take(&mut self.sockets) else { unreachable!("seen above") };
         let pair = perform(out, peer, |_, steps| establish.finish(steps));
         self.sockets = Sockets::Linked(Box::new(Link::new(out.now, pair)));
-        let reason = self.probation.fault().map(|fault| fault.text().to_owned());
+        let reason = self.probation.fault().map(DisconnectReason::peer_left_behind);
         (self.reason, self.last_refusal, self.last_loss) = (reason, None, None);
     }
 
@@ -148,7 +149,7 @@ impl Connection {
     }
 
     /// Keeps a link for pings and probes only.
-    pub(in crate::replica) fn park(&mut self, link: Box<Link>, reason: &str) {
+    pub(in crate::replica) fn park(&mut self, link: Box<Link>, reason: DisconnectReason) {
         self.sockets = Sockets::Parked(link);
         self.record_loss(reason);
     }

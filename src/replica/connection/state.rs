@@ -3,6 +3,7 @@
 use super::establish::Establish;
 use super::link::Link;
 use super::nbd_port::NbdPort;
+use super::reason::DisconnectReason;
 use super::rejoin::Rejoin;
 use crate::model::time::Instant;
 use crate::replica::progress::ProgressState;
@@ -38,11 +39,11 @@ pub(super) enum Sockets {
 pub(in crate::replica) struct Connection {
     pub(super) sockets: Sockets,
     /// Why this node is StandAlone, or why the last connection attempt failed.
-    pub(super) reason: Option<String>,
+    pub(super) reason: Option<DisconnectReason>,
     /// Why the last incoming connection was refused. If it came from the peer, the peer may have stopped trying since.
-    pub(super) last_refusal: Option<String>,
+    pub(super) last_refusal: Option<DisconnectReason>,
     /// Why the last connection ended. It is added to the reason of each failed attempt to connect again.
-    pub(super) last_loss: Option<String>,
+    pub(super) last_loss: Option<DisconnectReason>,
     /// When data was last received on the previous connection.
     pub(super) last_seen: Option<Instant>,
     /// True if either node has changed an option that the handshake compares, and no handshake has succeeded since.
@@ -97,20 +98,20 @@ impl Connection {
     }
 
     /// Why this node is StandAlone, or why the last connection attempt failed.
-    pub(in crate::replica) fn reason(&self) -> Option<String> {
-        self.reason.clone()
+    pub(in crate::replica) fn reason(&self) -> Option<&DisconnectReason> {
+        self.reason.as_ref()
     }
 
     /// Sets or clears the reason that the status shows.
-    pub(in crate::replica) fn set_reason(&mut self, reason: Option<String>) {
+    pub(in crate::replica) fn set_reason(&mut self, reason: Option<DisconnectReason>) {
         self.reason = reason;
     }
 
     /// Records why the connection ended.
-    pub(in crate::replica) fn record_loss(&mut self, reason: &str) {
+    pub(in crate::replica) fn record_loss(&mut self, reason: DisconnectReason) {
         // The handshakes that fail during a probation are only a consequence of its fault.
-        let reason = self.probation.fault().map_or(reason, |fault| fault.text());
-        (self.reason, self.last_loss) = (Some(reason.to_owned()), Some(reason.to_owned()));
+        let reason = self.probation.fault().map_or(reason, DisconnectReason::peer_left_behind);
+        (self.reason, self.last_loss) = (Some(reason.clone()), Some(reason));
     }
 
     /// Forgets why the last connection ended, because the operator connects again.
@@ -120,8 +121,8 @@ impl Connection {
     }
 
     /// Records why a remote end was refused before it had authenticated.
-    pub(in crate::replica) fn record_refusal(&mut self, reason: &str) {
-        self.last_refusal = Some(reason.to_owned());
+    pub(in crate::replica) fn record_refusal(&mut self, reason: DisconnectReason) {
+        self.last_refusal = Some(reason);
     }
 
     /// When data was last received from a peer that is now disconnected.

@@ -11,6 +11,7 @@
 use super::Failure;
 use super::digests::{Digests, NamedHash};
 use super::state::PeerVolumeConnection;
+use crate::control::causes::DisconnectCause;
 use crate::replica::action::LogLevel;
 use crate::replica::output::Output;
 use crate::replica::settings::{PeerSettings, ResyncSettings, VolumeSettings};
@@ -75,16 +76,15 @@ pub(in crate::replica) fn on_peer_algorithms(
             continue;
         }
         if !is_connected {
-            return Err(Failure::OptionMismatch(format!(
-                "Different {option} settings. me=\"{own}\" peer=\"{theirs}\""
-            )));
+            let reason = format!("Different {option} settings. me=\"{own}\" peer=\"{theirs}\"");
+            return Err(Failure::OptionMismatch(DisconnectCause::OptionMismatch.with(reason)));
         }
         if theirs.is_empty() {
             continue;
         }
         let Some(algorithm) = NamedHash::from_name(theirs) else {
             let reason = format!("the peer switched to {option} \"{theirs}\", which this node does not support");
-            return Err(Failure::Fatal(reason));
+            return Err(Failure::Fatal(reason.into()));
         };
         match option {
             "csums-alg" => digests.csums = Some(algorithm),

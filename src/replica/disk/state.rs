@@ -4,6 +4,7 @@ use super::attach::Attach;
 use super::log_tuning::LogTuning;
 use super::resize::ResizeState;
 use super::stall::StallClock;
+use crate::control::causes::DetachCause;
 use crate::model::state::DiskState;
 use crate::model::time::{Instant, earlier};
 use crate::replica::event::DeviceFacts;
@@ -23,7 +24,7 @@ pub(in crate::replica) struct Backing {
     pub(super) incarnations: u64,
     /// The next attach may take over a disk that carries the peer's node id (`node_ids`).
     pub(super) may_swap_node_ids: bool,
-    pub(super) detach_reason: Option<String>,
+    pub(super) detach_reason: Option<(DetachCause, String)>,
     pub(in crate::replica) stall: StallClock,
     /// The operations that are still in flight on a disk that the volume has given up.
     pub(super) abandoned: usize,
@@ -65,12 +66,12 @@ impl Backing {
     }
 
     /// Why the state machine itself dropped the last disk. The engine knows only of I/O errors and commands.
-    pub(in crate::replica) fn detach_reason(&self) -> Option<&str> {
-        self.detach_reason.as_deref()
+    pub(in crate::replica) fn detach_reason(&self) -> Option<&(DetachCause, String)> {
+        self.detach_reason.as_ref()
     }
 
     /// Records, for status output, why the disk is about to be dropped.
-    pub(in crate::replica) fn set_detach_reason(&mut self, reason: String) {
-        self.detach_reason = Some(reason);
+    pub(in crate::replica) fn set_detach_reason(&mut self, cause: DetachCause, reason: String) {
+        self.detach_reason = Some((cause, reason));
     }
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use super::context::Context;
 use super::io::{Pending, Ticketed};
 use super::state::Backing;
+use crate::control::causes::DetachCause;
 use crate::model::mutants::Mutant;
 use crate::model::time::Instant;
 use crate::replica::action::{Action, LogLevel};
@@ -57,7 +58,7 @@ impl Backing {
             DiskFault::Slow => "the disk is much slower than those of the other copies",
         };
         cx.out.log(LogLevel::Error, format!("volume {number} gives up its disk: {reason}"));
-        (self.detach_reason, self.may_return) = (Some(reason.to_owned()), may_return);
+        (self.detach_reason, self.may_return) = (Some((DetachCause::Faulty, reason.to_owned())), may_return);
     }
 
     pub(in crate::replica) fn may_return(&self) -> bool {
@@ -95,7 +96,7 @@ impl Backing {
         let (number, limit) = (cx.facts.number, cx.disk.settings.disk_timeout);
         let message =
             format!("volume {number}: the disk has not responded for {} s (disk-timeout)", limit.as_secs_f32());
-        self.detach_reason = Some(message.clone());
+        self.detach_reason = Some((DetachCause::Other, message.clone()));
         cx.out.log(LogLevel::Error, message);
     }
 }

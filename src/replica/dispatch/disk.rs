@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::control::causes::DisconnectCause;
 use crate::control::refusal::StateRefusal;
 use crate::metadata::flags::DeviceFlags;
 use crate::metadata::label::Owner;
@@ -134,8 +135,8 @@ impl Resource {
                 self.peers[peer].volumes[volume].resync.set_due_after_grow(true);
                 self.force_change(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..self.view(volume, peer) });
             }
-            Outcome::Disconnect(peer, conn, reason) => self.lose_connection(peer, conn, &reason),
-            Outcome::StandAlone(peer, reason) => self.stand_alone(peer, &reason),
+            Outcome::Disconnect(peer, conn, reason) => self.lose_connection(peer, conn, reason),
+            Outcome::StandAlone(peer, reason) => self.stand_alone(peer, DisconnectCause::PeerTooSmall.with(reason)),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Calls the parts of `connection` that exchange options, sizes and resync parameters, and routes their outcomes.
 
+use crate::control::causes::DisconnectCause;
 use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::replica::Resource;
@@ -79,7 +80,11 @@ impl Resource {
         }
         if !self.has_feature(peer, Features::WSAME) && self.begin_due_generations(peer) {
             let reason = "a peer of this version can follow a frozen Primary only under a new generation";
-            return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
+            return self.lose_connection(
+                peer,
+                ConnectionState::ProtocolError,
+                DisconnectCause::ProtocolVersion.with(reason),
+            );
         }
         let own = self.own_protocol(peer);
         self.peers[peer].link_mut().expect("a packet came from it").send_options(&mut self.out, own);
@@ -182,7 +187,7 @@ impl Resource {
             sizes::Outcome::Resize => self.on_new_sizes(volume, peer, theirs),
             sizes::Outcome::PeerTooSmall(reason) => {
                 self.note_mismatch_with_peer(volume);
-                self.stand_alone(peer, &reason);
+                self.stand_alone(peer, DisconnectCause::PeerTooSmall.with(reason));
             }
             sizes::Outcome::Agreed { sectors, .. }
                 if sectors > local.device && self.volumes[volume].backing.is_zeroing() =>

@@ -59,7 +59,7 @@ impl Resource {
     /// the connection continues.
     pub(super) fn on_cluster_handshake(&mut self, peer: PeerIndex, found: Option<&Introduction>) -> bool {
         let result = self.lease.check_handshake(&mut self.out, peer, found);
-        result.map_err(|reason| self.disconnect_and_retry(peer, &reason)).is_ok()
+        result.map_err(|reason| self.disconnect_and_retry(peer, reason)).is_ok()
     }
 
     /// True if only the Secondary's replica is in the in-sync set while the other node is Primary.

@@ -70,7 +70,7 @@ impl Resource {
         if harmless {
             self.log(LogLevel::Warn, message);
         } else {
-            self.lose_connection(peer, ConnectionState::ProtocolError, &message);
+            self.lose_connection(peer, ConnectionState::ProtocolError, message);
         }
     }
 
@@ -117,7 +117,7 @@ impl Resource {
             Packet::StateChangeRequest(change) => self.on_change_request(volume, peer, change),
             other => {
                 let reason = format!("Unexpected data packet {}", self.packet_name(peer, &other));
-                self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+                self.lose_connection(peer, ConnectionState::ProtocolError, reason);
             }
         }
     }
@@ -176,7 +176,7 @@ impl Resource {
             Packet::StateChangeReply(code) => self.on_change_reply(peer, code),
             other => {
                 let reason = format!("Unexpected meta packet {}", self.packet_name(peer, &other));
-                self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+                self.lose_connection(peer, ConnectionState::ProtocolError, reason);
             }
         }
     }

@@ -14,6 +14,7 @@ use crate::model::ids::SocketId;
 use crate::model::state::{ConnectionState, Role};
 use crate::replica::Resource;
 use crate::replica::action::{Closing, LogLevel};
+use crate::replica::connection::reason::DisconnectReason;
 use crate::replica::connection::{Failure, RECONNECT_PAUSE};
 use crate::replica::index::PeerIndex;
 use crate::replica::progress::probation::Probation;
@@ -35,7 +36,7 @@ impl Resource {
             return false;
         };
         link.send_progress(&mut self.out, ProgressMessage::Park(fault));
-        self.park(peer, fault.text());
+        self.park(peer, DisconnectReason::peer_left_behind(fault));
         true
     }
 
@@ -47,11 +48,11 @@ impl Resource {
         else {
             return false;
         };
-        self.park(peer, fault.own_text());
+        self.park(peer, DisconnectReason::left_behind(fault));
         true
     }
 
-    fn park(&mut self, peer: PeerIndex, reason: &str) {
+    fn park(&mut self, peer: PeerIndex, reason: DisconnectReason) {
         let Some(link) = self.peers[peer].connection.take_link() else { return };
         self.abandon_handshake(peer);
         self.peers[peer].connection.park(link, reason);

@@ -8,6 +8,7 @@ use crate::model::state::{ConnectionState, Role};
 use crate::replica::Resource;
 use crate::replica::action::{Area, Closing, DiskOperation, LogLevel};
 use crate::replica::connection::RECONNECT_PAUSE;
+use crate::replica::connection::reason::DisconnectReason;
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::{Pending, Ticketed};
 use crate::replica::event::{DiskError, Event};
@@ -258,7 +259,7 @@ impl Resource {
     }
 
     fn leave_behind(&mut self, peer: PeerIndex, fault: CopyFault) {
-        let (name, reason) = (&self.peers[peer].settings.name, fault.text());
+        let (name, reason) = (&self.peers[peer].settings.name, DisconnectReason::peer_left_behind(fault));
         self.out.log(LogLevel::Warn, format!("connection to {name}: {reason}"));
         if !Mutant::ReadmitWithoutProbe.active() {
             self.peers[peer].connection.probation.on_fault(self.out.now, fault);

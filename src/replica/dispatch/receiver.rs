@@ -7,6 +7,7 @@ use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation};
+use crate::replica::connection::reason::DisconnectReason;
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
@@ -117,12 +118,17 @@ impl Resource {
         self.receive_write(volume, peer, incoming);
     }
 
-    fn receive_write(&mut self, volume: VolumeIndex, peer: PeerIndex, incoming: Result<IncomingWrite, String>) {
+    fn receive_write(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        incoming: Result<IncomingWrite, DisconnectReason>,
+    ) {
         let (view, capacity) = (self.view(volume, peer), self.volumes[volume].device_sectors);
         let incoming =
             match incoming.and_then(|it| it.validate(capacity, view, &self.peers[peer].settings, self.version(peer))) {
                 Ok(incoming) => incoming.ordered_unless(self.has_feature(peer, Features::UNORDERED_WRITES)),
-                Err(reason) => return self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
+                Err(reason) => return self.lose_connection(peer, ConnectionState::ProtocolError, reason),
             };
         let range = incoming.range();
         self.resync.count_request(false);
@@ -316,7 +322,7 @@ impl Resource {
                 if let Err(reason) =
                     self.with_receiver(volume, peer, |it, context| it.on_read_request(context, request))
                 {
-                    self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+                    self.lose_connection(peer, ConnectionState::ProtocolError, reason);
                 }
             }
             QueuedRead::Verify(request) => self.on_verify_request(volume, peer, request),

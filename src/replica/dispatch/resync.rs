@@ -101,7 +101,7 @@ impl Resource {
             Outcome::TargetFinished if self.is_multi_copy() => self.on_copy_resynced(volume),
             Outcome::TargetFinished => self.finish_target(volume, peer),
             Outcome::DiskFailed(error, attempt) => self.on_data_error(volume, &error, attempt),
-            Outcome::ProtocolError(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
+            Outcome::ProtocolError(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, reason),
         }
     }
 }
@@ -132,7 +132,7 @@ impl Resource {
         let range = SectorRange::from_bytes(sector, u64::from(bytes));
         match self.with_syncer(volume, peer, |syncer, context| syncer.on_out_of_sync(context, range)) {
             Ok(()) => self.fail_unflushed_resync_writes(volume, range),
-            Err(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
+            Err(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, reason),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::control::causes::DetachCause;
 use crate::model::ids::{SocketId, Ticket};
 use crate::model::state::ConnectionState;
 use crate::replica::Resource;
@@ -17,6 +18,7 @@ use crate::replica::rules::pair::split_brain::resolution::{Disconnect, peer_keep
 use crate::replica::undo::context::{Context, Outcome, Source};
 use crate::replica::undo::create::{Progress, Purpose, Request};
 use crate::replica::undo::snapshot::Snapshots;
+use crate::replica::undo::store::StoreError;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{Divergence, Packet, Protocol, ResolutionField};
 
@@ -63,9 +65,9 @@ impl Resource {
             }
             Outcome::Proceed(_, Purpose::Repair) => self.on_repair_snapshot(volume, Ok(())),
             Outcome::FailRepair(reason) => self.on_repair_snapshot(volume, Err(&reason)),
-            Outcome::RefuseResync(peer, reason) => self.stand_alone(peer, &reason),
+            Outcome::RefuseResync(peer, reason) => self.stand_alone(peer, reason),
             Outcome::FailDisk(reason) => {
-                self.volumes[volume].backing.set_detach_reason(reason);
+                self.volumes[volume].backing.set_detach_reason(DetachCause::Other, reason);
                 self.fail_disk(volume);
             }
             Outcome::FailWrites(tickets, error) => {
@@ -141,7 +143,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_stored(&mut self, ticket: Ticket, result: Result<Bytes, String>) {
+    pub(in crate::replica) fn on_stored(&mut self, ticket: Ticket, result: Result<Bytes, StoreError>) {
         let volume = self.undo.store_volume(ticket);
         self.run_snapshots(volume, |snapshots, context| snapshots.on_stored(context, ticket, result));
     }
@@ -180,14 +182,14 @@ impl Resource {
         let state = &self.peers[peer];
         match state.split_brain.on_resolution_field(&mut self.out, &self.settings.name, &state.settings.name, theirs) {
             None => return false,
-            Some(Disconnect::Reconnect(reason)) => self.lose_connection(peer, ConnectionState::NetworkFailure, &reason),
-            Some(Disconnect::StandAlone(reason)) => self.stand_alone_and_listen(peer, &reason),
+            Some(Disconnect::Reconnect(reason)) => self.lose_connection(peer, ConnectionState::NetworkFailure, reason),
+            Some(Disconnect::StandAlone(reason)) => self.stand_alone_and_listen(peer, reason),
             Some(Disconnect::RetryLater(reason)) => {
                 if let Some(link) = self.peers[peer].link_mut() {
                     link.store_options(theirs.clone());
                 }
                 self.end_link(peer, ConnectionState::NetworkFailure);
-                self.peers[peer].connection.set_reason(Some(reason));
+                self.peers[peer].connection.set_reason(Some(reason.into()));
                 self.reconnect(peer, self.peers[peer].settings.connect_interval);
             }
         }

@@ -104,7 +104,7 @@ impl Resource {
                 self.force_change(volume, peer, View { conn: ConnectionState::Connected, ..self.view(volume, peer) });
             }
             Outcome::NeedsSnapshot => self.begin_snapshot(volume, peer, Purpose::Repair),
-            Outcome::ProtocolError(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
+            Outcome::ProtocolError(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, reason),
         }
     }
 }

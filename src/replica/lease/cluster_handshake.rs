@@ -15,6 +15,7 @@ use super::state::LeaseState;
 use crate::model::member::{Charter, Incarnation, Introduction};
 use crate::model::mutants::Mutant;
 use crate::replica::action::Action;
+use crate::replica::connection::reason::DisconnectReason;
 use crate::replica::index::PeerIndex;
 use crate::replica::output::Output;
 
@@ -188,7 +189,7 @@ impl LeaseState {
         out: &mut Output,
         peer: PeerIndex,
         found: Option<&Introduction>,
-    ) -> Result<(), String> {
+    ) -> Result<(), DisconnectReason> {
         let Some(expected) = self.expected.get(peer.0).filter(|_| self.gate.is_managed()) else { return Ok(()) };
         let rejection = match check_peer(expected, found) {
             // A grant that the local log lacks came from the peer's log, so it is valid. This node ends every
@@ -201,7 +202,7 @@ impl LeaseState {
         {
             out.actions.push(Action::TellOvertaken { floor });
         }
-        Err(rejection.to_string())
+        Err(rejection.to_string().into())
     }
 }
 

@@ -3,6 +3,7 @@
 
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::SectorRange;
+use crate::replica::connection::reason::DisconnectReason;
 use crate::replica::request::Content;
 use crate::replica::settings::PeerSettings;
 use crate::replica::state::View;
@@ -23,18 +24,18 @@ pub(in crate::replica) struct IncomingWrite {
 impl IncomingWrite {
     /// The write in a P_DATA packet. `is_intact` is the result of the data integrity check.
     #[inline]
-    pub(in crate::replica) fn from_data(data: Data, is_intact: bool) -> Result<Self, String> {
+    pub(in crate::replica) fn from_data(data: Data, is_intact: bool) -> Result<Self, DisconnectReason> {
         if !is_intact {
-            return Err(format!("Digest integrity check FAILED: {} +{}", data.sector, data.payload.len()));
+            return Err(format!("Digest integrity check FAILED: {} +{}", data.sector, data.payload.len()).into());
         }
         let range = SectorRange::from_bytes(data.sector, data.payload.len() as u64);
         Ok(Self { range, content: Content::Data(data.payload), flags: data.flags, block_id: data.block_id })
     }
 
     /// The write in a P_ZEROES packet or, if `is_trim`, in a P_TRIM packet.
-    pub(in crate::replica) fn from_zeroes(zeroes: &Trim, is_trim: bool) -> Result<Self, String> {
+    pub(in crate::replica) fn from_zeroes(zeroes: &Trim, is_trim: bool) -> Result<Self, DisconnectReason> {
         if zeroes.bytes > TRIM_BYTES_MAX {
-            return Err(format!("{} bytes of zeroes in one packet", zeroes.bytes));
+            return Err(format!("{} bytes of zeroes in one packet", zeroes.bytes).into());
         }
         let range = SectorRange::from_bytes(zeroes.sector, u64::from(zeroes.bytes));
         let unmap = is_trim || zeroes.flags.contains(DataFlags::DISCARD);
@@ -47,10 +48,10 @@ impl IncomingWrite {
         pattern: &Pattern,
         is_intact: bool,
         device_sectors: u64,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, DisconnectReason> {
         let Trim { sector, bytes, flags, block_id, .. } = pattern.range;
         if !is_intact {
-            return Err(format!("Digest integrity check FAILED: {sector} +{bytes}"));
+            return Err(format!("Digest integrity check FAILED: {sector} +{bytes}").into());
         }
         let range = SectorRange::from_bytes(sector, bytes.into());
         // Do not allocate for a write that will be refused.
@@ -81,13 +82,13 @@ impl IncomingWrite {
         view: View,
         peer: &PeerSettings,
         version: u32,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, DisconnectReason> {
         let range = self.range;
         if range.sectors == 0 || range.end().0 > capacity {
-            return Err(format!("request from peer beyond end of local disk: {range}, capacity: {capacity}s"));
+            return Err(format!("request from peer beyond end of local disk: {range}, capacity: {capacity}s").into());
         }
         if view.role == Role::Primary && view.peer != Role::Primary {
-            return Err(format!("{} sent a write although it is not Primary and this node is", peer.name));
+            return Err(format!("{} sent a write although it is not Primary and this node is", peer.name).into());
         }
         if version < VERSION_OF_ACK_FLAGS {
             self.flags = match peer.protocol {

@@ -11,6 +11,7 @@ use super::state::ReceiverState;
 use crate::model::ids::SocketId;
 use crate::model::state::DiskState;
 use crate::model::units::SectorRange;
+use crate::replica::connection::reason::DisconnectReason;
 use crate::replica::disk::io::Pending;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
@@ -47,10 +48,10 @@ impl ReceiverState {
         &mut self,
         context: &mut Context<'_>,
         request: BlockRequest,
-    ) -> Result<(), String> {
+    ) -> Result<(), DisconnectReason> {
         let range = SectorRange::from_bytes(request.sector, u64::from(request.bytes));
         if range.sectors == 0 || range.end().0 > context.disk.sectors || request.bytes > REQUEST_BYTES_MAX {
-            return Err(format!("a read request for {range}, beyond the device or above 1 MiB"));
+            return Err(format!("a read request for {range}, beyond the device or above 1 MiB").into());
         }
         let Some(socket) = context.socket else { return Ok(()) };
         context.of_peer.begin_serving(range.bytes());

@@ -45,7 +45,7 @@ impl Resource {
             });
         if found.is_none() {
             let reason = format!("failed to find request {:#x}, sector {}", ack.block_id.to_u64(), ack.sector);
-            self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+            self.lose_connection(peer, ConnectionState::ProtocolError, reason);
             return None;
         }
         Some(key)

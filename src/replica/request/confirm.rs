@@ -49,7 +49,7 @@ impl Resource {
     pub(in crate::replica) fn on_barrier_ack(&mut self, peer: PeerIndex, barrier: BarrierId, writes: u32) {
         match self.peers[peer].log.confirm(barrier, writes) {
             Ok(writes) => self.on_epoch_confirmed(peer, writes),
-            Err(error) => self.lose_connection(peer, ConnectionState::ProtocolError, &error.to_string()),
+            Err(error) => self.lose_connection(peer, ConnectionState::ProtocolError, error.to_string()),
         }
     }
 

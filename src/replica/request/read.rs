@@ -307,12 +307,12 @@ impl Resource {
     pub(in crate::replica) fn on_data_reply(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
         let Some((read, piece)) = self.remote_piece(peer, reply.block_id, reply.sector) else {
             let reason = format!("unexpected reply to a read of {}", reply.sector);
-            return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+            return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
         };
         let range = self.requests.reads[read].pieces[piece].range;
         if range.bytes() != reply.payload.len() as u64 || !self.is_digest_valid(peer, &reply.digest, &reply.payload) {
             let reason = format!("Digest integrity check FAILED: {} +{}", reply.sector, reply.payload.len());
-            return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+            return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
         }
         self.peers[peer].volumes[volume].counters.sectors_received += range.sectors;
         self.end_remote_read(read, piece);

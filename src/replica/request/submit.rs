@@ -51,7 +51,7 @@ impl Resource {
         if view.replicates() && self.piece_limit(volume, peer, &self.requests.writes[write].content) < range.bytes() {
             // The write was split before this peer connected or reported its limit.
             let reason = format!("a pending write of {} bytes exceeds the limit of this peer", range.bytes());
-            self.lose_connection(peer, ConnectionState::NetworkFailure, &reason);
+            self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         }
         let view = self.view(volume, peer);
         if view.replicates() {

@@ -16,6 +16,7 @@ use crate::model::mutants::Mutant;
 use crate::model::state::ConnectionState;
 use crate::model::time::Instant;
 use crate::model::units::{BlockIndex, SectorRange};
+use crate::replica::connection::reason::DisconnectReason;
 use crate::replica::disk::metadata_writer::Then;
 use crate::wire::bitmap_rle::BitSource;
 use crate::wire::bitmap_transfer::{BitSink, BitmapReceiver, BitmapSender, WordSource};
@@ -231,9 +232,9 @@ impl Syncer<'_> {
         &mut self,
         context: &mut Context<'_>,
         range: SectorRange,
-    ) -> Result<(), String> {
+    ) -> Result<(), DisconnectReason> {
         if range.end().0 > context.disk.sectors {
-            return Err(format!("an out-of-sync range {range} beyond the device"));
+            return Err(format!("an out-of-sync range {range} beyond the device").into());
         }
         if let Some(target) = self.state.target_mut() {
             target.mark_requests_stale(range);

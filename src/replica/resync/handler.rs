@@ -4,6 +4,7 @@ use super::state::PeerVolumeResync;
 use crate::model::ids::HandlerId;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::handler::{Handler, describe_exit};
+use crate::replica::connection::reason::DisconnectReason;
 use crate::replica::output::Output;
 
 /// The state of the before-resync handler for the next resync.
@@ -41,12 +42,12 @@ impl PeerVolumeResync {
         out: &mut Output,
         handler: Handler,
         exit: Option<u8>,
-    ) -> Result<(), String> {
+    ) -> Result<(), DisconnectReason> {
         // DRBD's old tools exit with 3 for a handler that they do not know.
         let passes = exit == Some(0) || (handler == Handler::BeforeResyncSource && exit == Some(3));
         if !passes {
             self.before_handler = HandlerState::NotRun;
-            return Err(format!("{} handler {}, dropping connection", handler.name(), describe_exit(exit)));
+            return Err(format!("{} handler {}, dropping connection", handler.name(), describe_exit(exit)).into());
         }
         self.before_handler = HandlerState::Passed;
         out.log(LogLevel::Debug, format!("{} handler {}", handler.name(), describe_exit(exit)));

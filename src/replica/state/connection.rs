@@ -5,10 +5,12 @@
 use std::time::Duration;
 
 use super::promotion::Promotion;
+use crate::control::causes::DetachCause;
 use crate::model::member::Incarnation;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::{Closing, LogLevel};
+use crate::replica::connection::reason::DisconnectReason;
 use crate::replica::connection::{Failure, RECONNECT_PAUSE};
 use crate::replica::disk::io::Pending;
 use crate::replica::index::{PeerIndex, VolumeIndex};
@@ -102,21 +104,26 @@ impl Resource {
     /// Ends the link for a failure that `connection` has found.
     pub(in crate::replica) fn fail_link(&mut self, peer: PeerIndex, failure: Failure) {
         match failure {
-            Failure::Transient(state, reason) => self.lose_connection(peer, state, &reason),
-            Failure::Refused(reason) => self.refuse_remote(peer, &reason),
+            Failure::Transient(state, reason) => self.lose_connection(peer, state, reason),
+            Failure::Refused(reason) => self.refuse_remote(peer, reason),
             // Each host applies a new copy set at its own time, and no operator reconnects afterwards.
-            Failure::OptionMismatch(reason) if self.is_multi_copy() => self.disconnect_and_retry(peer, &reason),
-            Failure::OptionMismatch(reason) => self.refuse_options(peer, &reason),
-            Failure::Fatal(reason) => self.stand_alone(peer, &reason),
+            Failure::OptionMismatch(reason) if self.is_multi_copy() => self.disconnect_and_retry(peer, reason),
+            Failure::OptionMismatch(reason) => self.refuse_options(peer, reason),
+            Failure::Fatal(reason) => self.stand_alone(peer, reason),
         }
     }
 
     /// Ends the connection after a failure that may be transient, and starts reconnecting.
-    pub(in crate::replica) fn lose_connection(&mut self, peer: PeerIndex, state: ConnectionState, reason: &str) {
+    pub(in crate::replica) fn lose_connection(
+        &mut self,
+        peer: PeerIndex,
+        state: ConnectionState,
+        reason: impl Into<DisconnectReason>,
+    ) {
         if self.peers[peer].link().is_none() {
             return;
         }
-        let name = self.peers[peer].settings.name.clone();
+        let (name, reason) = (&self.peers[peer].settings.name, reason.into());
         let level = match state {
             ConnectionState::TearDown => LogLevel::Info,
             // A peer whose disk hangs fails every handshake.
@@ -132,8 +139,8 @@ impl Resource {
     /// Goes StandAlone until an operator reconnects. The sockets linger so that the peer can reach the same result from
     /// the packets already sent: kernel DRBD treats a closed meta stream as a network failure and ignores the rest of
     /// the data stream.
-    pub(in crate::replica) fn stand_alone(&mut self, peer: PeerIndex, reason: &str) {
-        let name = self.peers[peer].settings.name.clone();
+    pub(in crate::replica) fn stand_alone(&mut self, peer: PeerIndex, reason: impl Into<DisconnectReason>) {
+        let (name, reason) = (&self.peers[peer].settings.name, reason.into());
         self.log(LogLevel::Error, format!("connection to {name}: {reason}"));
         self.close_link(peer, ConnectionState::Disconnecting, Closing::Lingering);
         self.peers[peer].connection.forget_loss();
@@ -142,7 +149,7 @@ impl Resource {
 
     /// Goes StandAlone, but accepts resolution connections so that an operator on either node can resolve the split
     /// brain.
-    pub(in crate::replica) fn stand_alone_and_listen(&mut self, peer: PeerIndex, reason: &str) {
+    pub(in crate::replica) fn stand_alone_and_listen(&mut self, peer: PeerIndex, reason: impl Into<DisconnectReason>) {
         let supports_resolution = self.has_feature(peer, Features::WORDS);
         self.stand_alone(peer, reason);
         if supports_resolution && !self.going_down {
@@ -157,10 +164,10 @@ impl Resource {
 
     /// Like `stand_alone`, but keeps reconnecting if the remote end has not authenticated yet, so that an unknown host
     /// cannot make this node StandAlone.
-    fn refuse_remote(&mut self, peer: PeerIndex, reason: &str) {
+    fn refuse_remote(&mut self, peer: PeerIndex, reason: DisconnectReason) {
         let state = &self.peers[peer];
         let is_unauthenticated = state.link().is_some_and(|link| link.awaits_authentication(&state.digests));
-        self.stand_alone(peer, reason);
+        self.stand_alone(peer, reason.clone());
         if is_unauthenticated && !self.going_down {
             self.peers[peer].connection.record_refusal(reason);
             self.start_connecting(peer, self.peers[peer].settings.connect_interval);
@@ -169,7 +176,7 @@ impl Resource {
 
     /// Disconnects because options that must match on both nodes differ. Retries if they changed recently, since the
     /// other node is probably about to be adjusted.
-    fn refuse_options(&mut self, peer: PeerIndex, reason: &str) {
+    fn refuse_options(&mut self, peer: PeerIndex, reason: DisconnectReason) {
         self.stand_alone(peer, reason);
         if !self.peers[peer].connection.has_new_options() || self.going_down {
             return;
@@ -253,7 +260,7 @@ impl Resource {
             return;
         }
         if let Err(refusal) = self.check_data_is_current(volume) {
-            self.volumes[volume].backing.set_detach_reason(refusal.sentence);
+            self.volumes[volume].backing.set_detach_reason(DetachCause::Other, refusal.sentence);
             return self.fail_disk(volume);
         }
         let best = if self.is_known_stale(volume) { DiskState::Outdated } else { DiskState::UpToDate };

@@ -12,6 +12,7 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::RequestError;
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::connection::reason::DisconnectReason;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 use crate::replica::lease::in_sync_set::{disk_state_from_membership, is_diskless_secondary};
 use crate::replica::request::{Local, Net, Write};
@@ -239,7 +240,11 @@ impl Resource {
 
     /// Disconnects because the two nodes' states are incompatible. Retries under a cluster manager; otherwise goes
     /// StandAlone until an operator intervenes.
-    pub(in crate::replica) fn refuse_incompatible_state(&mut self, peer: PeerIndex, reason: &str) {
+    pub(in crate::replica) fn refuse_incompatible_state(
+        &mut self,
+        peer: PeerIndex,
+        reason: impl Into<DisconnectReason>,
+    ) {
         if self.lease.gate().is_managed() {
             self.disconnect_and_retry(peer, reason)
         } else {
@@ -248,7 +253,7 @@ impl Resource {
     }
 
     /// Ends a connection that the cluster log currently forbids, and retries after `RETRY_DELAY` because the log may change.
-    pub(in crate::replica) fn disconnect_and_retry(&mut self, peer: PeerIndex, reason: &str) {
+    pub(in crate::replica) fn disconnect_and_retry(&mut self, peer: PeerIndex, reason: impl Into<DisconnectReason>) {
         self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         if !self.going_down {
             self.start_connecting(peer, RETRY_DELAY);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::context::Context;
 use super::snapshot::{Snapshots, StoreOperation};
-use super::store::StoreStep;
+use super::store::{StoreError, StoreStep};
 use crate::model::ids::RequestId;
 use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES, Sector, SectorRange};
 use crate::replica::action::{Action, Area, DiskOperation, LogLevel, RequestError};
@@ -123,7 +123,7 @@ impl UndoState {
         out: &mut Output,
         read: UndoReadKey,
         start: u64,
-        result: Result<Bytes, String>,
+        result: Result<Bytes, StoreError>,
     ) {
         match result {
             Ok(bytes) => _ = self.undo_reads[read].parts.insert(start, bytes),

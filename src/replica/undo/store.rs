@@ -10,6 +10,11 @@ use crate::replica::action::Action;
 use crate::replica::index::VolumeIndex;
 use crate::replica::undo::state::UndoState;
 
+/// A failed operation on the snapshot store, as the engine describes it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(in crate::replica) struct StoreError(pub(in crate::replica) String);
+
 /// A store operation in flight.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::replica) struct StorePending {
@@ -64,14 +69,14 @@ impl Snapshots {
         &mut self,
         context: &mut Context<'_>,
         ticket: Ticket,
-        result: Result<Bytes, String>,
+        result: Result<Bytes, StoreError>,
     ) -> Outcome {
         context.out.needs_another_pass = true;
         let StorePending { number, step, .. } = context.io.store_operations.remove(ticket);
         match (step, result) {
             (StoreStep::Read { read, start }, result) => context.io.on_store_read(context.out, read, start, result),
             (StoreStep::Remove, _) => self.on_removed(context, number),
-            (_, Err(reason)) => return self.on_store_error(context, number, &reason),
+            (_, Err(StoreError(reason))) => return self.on_store_error(context, number, &reason),
             (StoreStep::Begin, Ok(_)) => self.on_opened(number),
             (StoreStep::Save { first, end }, Ok(_)) => self.on_saved(context, number, first, end),
             (StoreStep::Seal, Ok(_)) => return self.on_sealed(context, number),

@@ -1,7 +1,8 @@
 //! Additions to `why`: the cause of a stalled resync, the remedy for a failed attach, and what a command destroys.
 
 use super::Explanation;
-use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus};
+use crate::control::causes::DetachCause;
+use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus};
 use crate::model::state::ConnectionState;
 
 /// A resync that has just begun or resumed has no rate yet.
@@ -36,27 +37,24 @@ pub(super) fn add_consequences(advice: &mut String) {
     }
 }
 
-/// The advice for a volume without a disk, where the reason says that a plain attach would fail again.
-pub(super) fn remedy_for_attach(name: &str, volume: &VolumeStatus) -> Option<String> {
-    let (reason, target) = (volume.reason.as_deref()?, format!("{name}/{}", volume.number));
-    if reason.contains("the disk has grown;") {
-        Some(format!("shimai check-resize {target} && shimai attach {target}"))
-    } else if ["does not complete its requests", "is much slower", "is still slow"].iter().any(|it| reason.contains(it))
-    {
-        Some(format!(
-            "shimai attach {target}    (when the disk works again; check the kernel log, or replace the disk)"
-        ))
-    } else if reason.contains("node id: configured") {
-        Some(format!("shimai down {name} && shimai up {name}    (after correcting node-id or the disk's path)"))
-    } else if reason.contains("disks have swapped names") {
-        Some(format!("shimai attach {target}    (after correcting the disk's path)"))
-    } else if reason.contains("refused by the handshake") {
-        Some(format!(
+/// The advice for the volume `target` of the resource `name`, which has no disk.
+pub(super) fn remedy_for_attach(name: &str, target: &str, cause: Option<DetachCause>) -> String {
+    match cause {
+        Some(DetachCause::Grown) => format!("shimai check-resize {target} && shimai attach {target}"),
+        Some(DetachCause::Faulty) => {
+            format!("shimai attach {target}    (when the disk works again; check the kernel log, or replace the disk)")
+        }
+        Some(DetachCause::WrongNodeId) => {
+            format!("shimai down {name} && shimai up {name}    (after correcting node-id or the disk's path)")
+        }
+        Some(DetachCause::WrongOwner) => format!("shimai attach {target}    (after correcting the disk's path)"),
+        Some(DetachCause::RefusedByHandshake) => format!(
             "shimai attach {target}    (after checking that this is the right disk; to refill it from the peer, first: shimai \
              create-md --force {target})"
-        ))
-    } else {
-        None
+        ),
+        Some(DetachCause::Other) | None => {
+            format!("shimai attach {target}    (for a new disk, first: shimai create-md {target})")
+        }
     }
 }
 

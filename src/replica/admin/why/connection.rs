@@ -1,20 +1,25 @@
 //! Explains why a peer is not connected.
 
 use super::{Explanation, explanation};
+use crate::control::causes::DisconnectCause;
 use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus};
 use crate::model::copies::CopyFault;
 use crate::model::state::ConnectionState;
 
 /// Explains the connection to a peer if it is not established.
-pub(super) fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation> {
-    if let Some(found) = left_behind(status, peer) {
+pub(super) fn connection(
+    status: &ResourceStatus,
+    peer: &PeerStatus,
+    cause: Option<DisconnectCause>,
+) -> Option<Explanation> {
+    if let Some(found) = left_behind(status, peer, cause) {
         return Some(found);
     }
     let (name, other) = (&status.name, &peer.name);
     let because = peer.reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
     if peer.connection != ConnectionState::StandAlone
         && peer.connection < ConnectionState::WfReportParams
-        && let Some((rule, command)) = peer.reason.as_deref().and_then(|reason| explain_mismatch(name, reason))
+        && let Some((rule, command)) = explain_mismatch(name, cause)
     {
         // The connection is retried forever and fails the same way each time.
         return Some(explanation(
@@ -24,7 +29,7 @@ pub(super) fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<E
         ));
     }
     match peer.connection {
-        ConnectionState::StandAlone => Some(stand_alone(status, peer)),
+        ConnectionState::StandAlone => Some(stand_alone(status, peer, cause)),
         ConnectionState::Disconnecting | ConnectionState::TearDown => Some(explanation(
             format!("the connection to {other} is being closed{because}"),
             "a closed connection is cleaned up before the next attempt",
@@ -62,19 +67,15 @@ pub(super) fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<E
     }
 }
 
-/// True if a Primary keeps this node's copy disconnected.
-pub(super) fn is_own_copy_left_behind(status: &ResourceStatus) -> bool {
-    let mut reasons = status.peers.iter().filter_map(|peer| peer.reason.as_deref());
-    reasons.any(|reason| CopyFault::all().any(|fault| reason.starts_with(fault.own_text())))
-}
-
 /// Explains a connection that the Primary has closed because of a hung or slow copy, on either node.
-fn left_behind(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation> {
+fn left_behind(status: &ResourceStatus, peer: &PeerStatus, cause: Option<DisconnectCause>) -> Option<Explanation> {
     let is_connecting = peer.connection != ConnectionState::StandAlone && peer.connection < ConnectionState::Connected;
-    let reason = peer.reason.as_deref().filter(|_| is_connecting)?;
-    let fault =
-        CopyFault::all().find(|fault| reason.starts_with(fault.text()) || reason.starts_with(fault.own_text()))?;
-    let (node, cause) = (if reason.starts_with(fault.text()) { &peer.name } else { &status.node_name }, fault.text());
+    let (node, fault) = match cause.filter(|_| is_connecting)? {
+        DisconnectCause::PeerLeftBehind(fault) => (&peer.name, fault),
+        DisconnectCause::LeftBehind(fault) => (&status.node_name, fault),
+        _ => return None,
+    };
+    let cause = fault.text();
     let rule = match fault {
         CopyFault::LinkSilent => {
             "the copy returns by itself when its link works; check that node, the network and the firewalls"
@@ -106,58 +107,43 @@ fn join_numbers(numbers: &[u16]) -> String {
     numbers.iter().map(u16::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// The rule and remedy for a disconnect `reason` that indicates a mismatch in authentication, options or protocol
-/// version.
-fn explain_mismatch(name: &str, reason: &str) -> Option<(&'static str, String)> {
-    let lower = reason.to_lowercase();
-    let has = |words: &[&str]| words.iter().any(|word| lower.contains(word));
-    // This message contains a node name or address, which could match any keyword.
-    if lower.starts_with("cannot reach") {
-        None
-    } else if has(&["auth", "secret", "hmac", "challenge"]) {
-        Some((
+/// The rule and remedy for a mismatch in authentication, options or protocol version.
+fn explain_mismatch(name: &str, cause: Option<DisconnectCause>) -> Option<(&'static str, String)> {
+    match cause? {
+        DisconnectCause::Authentication => Some((
             "both nodes must have the same shared-secret and cram-hmac-alg",
             format!(
                 "shimai adjust {name}    (after making net {{ cram-hmac-alg, shared-secret }} equal on both nodes)"
             ),
-        ))
-    } else if has(&["option", "differ", "mismatch", "incompatible", "disagree", "settings"]) {
-        Some((
+        )),
+        DisconnectCause::OptionMismatch => Some((
             "protocol, after-sb-…, allow-two-primaries, data-integrity-alg and verify-alg must be the same on both nodes",
             format!("shimai adjust {name}    (after making the net section equal on both nodes)"),
-        ))
-    } else if has(&["version"]) {
-        Some((
+        )),
+        DisconnectCause::ProtocolVersion => Some((
             "the nodes need a common protocol version between 86 and 101",
             format!("shimai connect {name}    (after updating the older node)"),
-        ))
-    } else {
-        None
+        )),
+        _ => None,
     }
 }
 
-/// Explains a StandAlone connection, choosing the rule and remedy from keywords in its reason.
-fn stand_alone(status: &ResourceStatus, peer: &PeerStatus) -> Explanation {
+/// Explains a StandAlone connection.
+fn stand_alone(status: &ResourceStatus, peer: &PeerStatus, cause: Option<DisconnectCause>) -> Explanation {
     let (name, other) = (&status.name, &peer.name);
     let demote = if status.is_granted { "resource restart" } else { "secondary" };
     let reason = peer.reason.as_deref().unwrap_or("no connection was requested, or it was closed with disconnect");
     let fact = format!("not connected to {other}, and not trying to connect: {reason}");
-    let lower = reason.to_lowercase();
-    let has = |words: &[&str]| words.iter().any(|word| lower.contains(word));
-    if has(&["a policy decides against"]) {
-        return explanation(
-            fact,
+    let (rule, command) = match cause {
+        Some(DisconnectCause::LoserInUse) => (
             "after-sb-… discards this node's changes regardless of --discard-my-data, but data is never replaced \
              while applications use it",
             format!(
                 "shimai {demote} {name} && shimai connect --discard-my-data {name}    (here; to keep this node's changes \
                  instead, set after-sb-… to disconnect on both first)"
             ),
-        );
-    }
-    if has(&["split"]) {
-        return explanation(
-            fact,
+        ),
+        Some(DisconnectCause::SplitBrain) => (
             "both nodes wrote while disconnected, and no automatic policy (after-sb-…) chooses whose changes to \
              discard",
             format!(
@@ -165,60 +151,42 @@ fn stand_alone(status: &ResourceStatus, peer: &PeerStatus) -> Explanation {
                  Secondary; on the other: shimai connect {name}; where both run shimai: shimai split-brain resolve \
                  --keep NODE {name})"
             ),
-        );
-    }
-    if has(&["unrelated"]) {
-        return explanation(
-            fact,
+        ),
+        Some(DisconnectCause::UnrelatedData) => (
             "disks with unrelated generations are never resynced automatically, because one of them may be the \
              wrong disk",
             format!("shimai create-md --force {name}    (on the node whose data is discarded, after down; then up)"),
-        );
-    }
-    if has(&["but i am inconsistent"]) {
-        return explanation(
-            fact,
+        ),
+        Some(DisconnectCause::SourceInconsistent) => (
             "both disks are Inconsistent, and an Inconsistent disk cannot be a resync source until an operator \
              forces it",
             format!(
                 "shimai {demote} {name} && shimai primary --force {name}    (on the node whose data to keep; then \
                  on both: shimai connect {name})"
             ),
-        );
-    }
-    if has(&["multiple primaries"]) {
-        return explanation(
-            fact,
+        ),
+        Some(DisconnectCause::TwoPrimaries) => (
             "two Primaries do not connect without allow-two-primaries",
             format!(
                 "shimai {demote} {name}    (on the node that should not serve; then on both: shimai connect {name})"
             ),
-        );
-    }
-    if has(&["but i am primary", "and feature flags"]) {
-        return explanation(
-            fact,
+        ),
+        Some(DisconnectCause::PrimaryBlocksResync) => (
             "a Primary's data is never overwritten, so this resync cannot start while the node is Primary",
             format!("shimai {demote} {name}    (on the Primary; then on both: shimai connect {name})"),
-        );
-    }
-    if has(&["can only connect to data"]) {
-        return explanation(
-            fact,
+        ),
+        Some(DisconnectCause::OtherGeneration) => (
             "a diskless Primary accepts only the generation that its applications have seen, because another may \
              contain other writes",
             format!("shimai {demote} {name} && shimai connect {name}"),
-        );
-    }
-    if let Some((rule, command)) = explain_mismatch(name, reason) {
-        return explanation(fact, rule, command);
-    }
-    if has(&["smaller", "size"]) {
-        return explanation(
-            fact,
+        ),
+        Some(DisconnectCause::PeerTooSmall) => (
             "a peer whose disk is smaller than the volume is refused, because the end of the data would have no copy",
             format!("shimai connect {name}    (after giving {other} a larger disk)"),
-        );
-    }
-    explanation(fact, "a StandAlone node does not connect until it is told to", format!("shimai connect {name}"))
+        ),
+        _ => explain_mismatch(name, cause).unwrap_or_else(|| {
+            ("a StandAlone node does not connect until it is told to", format!("shimai connect {name}"))
+        }),
+    };
+    explanation(fact, rule, command)
 }

@@ -1,6 +1,7 @@
 //! Explains the state of a local disk.
 
 use super::{Explanation, causes, explanation, reconnect_command, sole_peer, with_notes};
+use crate::control::causes::DetachCause;
 use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
 use crate::model::state::{ConnectionState, DiskState};
 
@@ -26,6 +27,7 @@ pub(super) fn restore_data_command(status: &ResourceStatus) -> String {
 pub(super) fn disk(
     status: &ResourceStatus,
     volume: &VolumeStatus,
+    cause: Option<DetachCause>,
     peer: Option<(&PeerStatus, &PeerVolumeStatus)>,
 ) -> Option<Explanation> {
     let (name, number) = (&status.name, volume.number);
@@ -40,9 +42,7 @@ pub(super) fn disk(
             ),
             "a diskless node uses the peer's disk; a disk with I/O errors is not reattached automatically, and a disk \
              without metadata cannot be attached",
-            causes::remedy_for_attach(name, volume).unwrap_or_else(|| {
-                format!("shimai attach {target}    (for a new disk, first: shimai create-md {target})")
-            }),
+            causes::remedy_for_attach(name, &target, cause),
         )),
         DiskState::Attaching => Some(explanation(
             format!("the metadata of volume {number} is being read"),

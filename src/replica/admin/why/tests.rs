@@ -207,3 +207,14 @@ fn multi_copy_resource_has_no_link_to_explain_without_a_record_or_to_an_offline_
     assert_eq!(facts(json!([{"node": "bravo", "is-offline": true}])), [""; 0]);
     assert_eq!(facts(json!([])), [""; 0]);
 }
+
+#[test]
+fn reported_cause_decides_the_advice_whatever_the_reason_says() {
+    let status = status(&[(LINK, json!("StandAlone")), (REASON, json!("split-db is Primary and in use"))]);
+    let advice = |cause| {
+        let causes = Causes { peers: [("bravo".to_owned(), cause)].into(), ..Causes::default() };
+        explain_with_causes(&status, &causes, None).remove(0).command.unwrap()
+    };
+    assert_eq!(advice(DisconnectCause::Other), "shimai connect data");
+    assert!(advice(DisconnectCause::Authentication).starts_with("shimai adjust data"));
+}

@@ -54,7 +54,7 @@ impl Resource {
         if self.peers[peer].link().is_some() {
             self.log(level, format!("connection to {}: {reason}", self.peers[peer].settings.name));
             self.close_link(peer, ConnectionState::NetworkFailure, how);
-            self.peers[peer].connection.record_loss(reason);
+            self.peers[peer].connection.record_loss(reason.into());
             self.reconnect(peer, RECONNECT_PAUSE);
         }
     }

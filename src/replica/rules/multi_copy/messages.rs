@@ -108,7 +108,7 @@ impl Resource {
         self.lose_connection(
             peer,
             ConnectionState::ProtocolError,
-            &format!("received an unexpected or invalid {name} packet"),
+            format!("received an unexpected or invalid {name} packet"),
         );
     }
 }

@@ -3,6 +3,7 @@
 //! Both nodes run the same rules on the same exchanged facts with the sides swapped, so they reach complementary
 //! results. The deciding rule is logged and kept for `why`.
 
+use crate::control::causes::{DetachCause, DisconnectCause};
 use crate::control::refusal::StateRefusal;
 use crate::generation::{
     self, AfterSplitBrain0, AfterSplitBrain1, AfterSplitBrain2, Context, Outcome, Policies, RefuseReason, RoleConflict,
@@ -108,7 +109,7 @@ impl Resource {
         let tuple = self.peer_tuple(volume, peer);
         let Some(mut theirs) = decode_peer_state(word, tuple.is_some_and(|tuple| tuple.inconsistent)) else {
             let reason = format!("invalid state word: {:#010x}", word.0);
-            return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+            return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
         };
         if self.peers[peer].volumes[volume].resync.is_due_after_grow()
             && self.view(volume, peer).conn == ConnectionState::WfSyncUuid
@@ -505,7 +506,7 @@ impl Resource {
             && self.view(volume, peer).conn == ConnectionState::Connected
         {
             let message = format!("attach refused by the handshake: {message}");
-            self.volumes[volume].backing.set_detach_reason(message.clone());
+            self.volumes[volume].backing.set_detach_reason(DetachCause::RefusedByHandshake, message.clone());
             self.log(LogLevel::Error, message);
             self.begin_close(volume);
             return;
@@ -524,12 +525,12 @@ impl Resource {
         if reason == RefuseReason::PrimaryWouldBecomeTarget
             && (retries || self.begin_due_generations_if_equal(volume, peer))
         {
-            return self.lose_connection(peer, ConnectionState::NetworkFailure, &message);
+            return self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         }
         if matches!(reason, RefuseReason::SplitBrain | RefuseReason::LoserInUse) {
-            return self.stand_alone_and_listen(peer, &message);
+            return self.stand_alone_and_listen(peer, reason);
         }
-        self.stand_alone(peer, &message);
+        self.stand_alone(peer, reason);
     }
 
     /// Applies the peer's reported state together with the local decision.
@@ -544,7 +545,7 @@ impl Resource {
         let is_compared = theirs.disk >= DiskState::Negotiating;
         if new.disk == DiskState::Negotiating && !is_compared && self.may_lack_exposed_data(volume) {
             let message = "the disk being attached is outdated, and the disk to compare it with is gone";
-            self.volumes[volume].backing.set_detach_reason(message.to_owned());
+            self.volumes[volume].backing.set_detach_reason(DetachCause::Other, message.to_owned());
             self.log(LogLevel::Error, message);
             self.fail_disk(volume);
             if self.peers[peer].link().is_none() {
@@ -597,7 +598,7 @@ impl Resource {
         if self.role == Role::Primary && theirs.role == Role::Primary && !self.constraints(volume).allow_two_primaries {
             // The peer did not ask before its promotion, or did not wait for the reply.
             let message = format!("{}: the peer is Primary too", StateRefusal::TwoPrimaries);
-            return self.refuse_incompatible_state(peer, &message);
+            return self.refuse_incompatible_state(peer, DisconnectCause::TwoPrimaries.with(message));
         }
         let has_writes = self.suspended_no_data || !self.volumes[volume].requests.to_retransmit.is_empty();
         if has_writes
@@ -613,7 +614,15 @@ impl Resource {
         let changed = self.change(volume, peer, new, origin);
         self.volumes[volume].openers = openers;
         if let Err(refusal) = changed {
-            return self.refuse_incompatible_state(peer, &format!("{refusal}: the states of the two nodes conflict"));
+            let cause = if refusal == StateRefusal::TwoPrimaries {
+                DisconnectCause::TwoPrimaries
+            } else {
+                DisconnectCause::Other
+            };
+            return self.refuse_incompatible_state(
+                peer,
+                cause.with(format!("{refusal}: the states of the two nodes conflict")),
+            );
         }
         if old.conn < C::Connected {
             self.peers[peer].connection.set_reason(None);

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use crate::control::causes::DisconnectCause;
 use crate::control::status::Parting;
 use crate::generation::{self, HistoryRules, Tuple};
 use crate::metadata::layout::Format;
@@ -544,7 +545,7 @@ impl Resource {
                 && view.conn < ConnectionState::Connected
             {
                 let message = format!("Can only connect to data with current UUID={exposed}");
-                return self.refuse_incompatible_state(peer, &message);
+                return self.refuse_incompatible_state(peer, DisconnectCause::OtherGeneration.with(message));
             }
         }
         let before = self.peers[peer].volumes[volume].handshake.last_generation.replace(current);

@@ -338,7 +338,7 @@ impl Resource {
 
     /// A Primary with a stale disk has met the node whose detached disk is newer. Its data cannot be replaced while it is Primary.
     pub(super) fn refuse_as_stale_primary(&mut self, peer: PeerIndex) {
-        self.stand_alone(peer, &RefuseReason::PrimaryWouldBecomeTarget.to_string());
+        self.stand_alone(peer, RefuseReason::PrimaryWouldBecomeTarget);
     }
 }
 

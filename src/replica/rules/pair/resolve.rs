@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::control::causes::DisconnectCause;
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::model::ids::CommandId;
 use crate::model::state::ConnectionState;
@@ -63,7 +64,10 @@ impl Resource {
         let result = if self.peers.indices().all(agrees) {
             Ok(())
         } else if let Some(alone) = self.peers.iter().find(|peer| peer.connection.is_off()) {
-            let reason = alone.connection.reason().unwrap_or_else(|| "the connection attempt was cancelled".into());
+            let reason = alone
+                .connection
+                .reason()
+                .map_or_else(|| "the connection attempt was cancelled".into(), ToString::to_string);
             let refusal = Refusal::state(StateRefusal::NeedConnection, reason);
             Err(refusal.next(format!("split-brain show {}", self.settings.name)))
         } else {
@@ -83,7 +87,10 @@ impl Resource {
         self.forget_decision();
         for peer in self.peers.indices() {
             if self.peers[peer].link().is_some_and(|link| link.awaits_resolution()) {
-                self.stand_alone_and_listen(peer, "the peer did not reply to the split-brain resolution");
+                self.stand_alone_and_listen(
+                    peer,
+                    DisconnectCause::SplitBrain.with("the peer did not reply to the split-brain resolution"),
+                );
             }
         }
     }

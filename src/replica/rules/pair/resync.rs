@@ -44,7 +44,7 @@ impl Resource {
         exit: Option<u8>,
     ) {
         if let Err(reason) = self.peers[peer].volumes[volume].resync.on_handler_exit(&mut self.out, handler, exit) {
-            return self.stand_alone(peer, &reason);
+            return self.stand_alone(peer, reason);
         }
         match handler {
             Handler::BeforeResyncTarget if self.view(volume, peer).conn == ConnectionState::WfBitMapT => {

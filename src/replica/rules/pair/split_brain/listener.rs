@@ -14,6 +14,7 @@ use crate::replica::action::{Action, Closing, LogLevel};
 use crate::replica::connection::digests::Digests;
 use crate::replica::connection::establish::{Establish, Pair, Timeouts, perform};
 use crate::replica::connection::link::Phase;
+use crate::replica::connection::reason::DisconnectReason;
 use crate::replica::index::PeerIndex;
 use crate::replica::output::Output;
 use crate::replica::random::Random;
@@ -86,8 +87,8 @@ impl Session {
 
     /// Processes the buffered packets up to the peer's `Protocol`, and returns that if it has arrived. The error is the
     /// reason to reject the peer.
-    fn read(&mut self, context: &mut Context<'_>) -> Result<Option<Protocol>, String> {
-        while let Some((_, packet)) = self.reader.next().map_err(|error| error.to_string())? {
+    fn read(&mut self, context: &mut Context<'_>) -> Result<Option<Protocol>, DisconnectReason> {
+        while let Some((_, packet)) = self.reader.next()? {
             match packet {
                 Packet::Protocol(theirs) if matches!(self.phase, Phase::Protocol) => return Ok(Some(theirs)),
                 packet => self.on_packet(context, packet)?,
@@ -195,7 +196,7 @@ impl PeerSplitBrain {
         match session.read(context) {
             Ok(theirs) => self.reply(context, &theirs?),
             Err(reason) => {
-                self.reject(context.out, context.peer, &context.settings.name, &reason);
+                self.reject(context.out, context.peer, &context.settings.name, &reason.to_string());
                 None
             }
         }
