@@ -19,7 +19,7 @@ impl Resource {
             assert!(write.held.is_some() != write.is_completed(), "a write holds its interval until it is completed");
             let sent = write.epoch.iter().any(Option::is_some);
             assert!(
-                !(write.is_completed() && !sent && write.local != Local::Running) || self.is_multi_copy(),
+                !(write.is_completed() && !sent && write.local != Local::Running) || self.rules.retire_in_order(),
                 "a write that is over is forgotten"
             );
         }
@@ -27,15 +27,13 @@ impl Resource {
             if let Some(disk) = volume.disk.as_ref().filter(|_| volume.has_disk()) {
                 disk.log.check();
                 let running = writes().any(|(_, write)| write.volume == number && write.pin == Some(disk.incarnation));
-                let foreign = || self.receiver.has_pin(disk.incarnation) || self.has_received_writes(number);
+                let foreign = || self.receiver.has_pin(disk.incarnation) || self.rules.has_received_writes(number);
                 assert!(running || disk.log.pinned_count() == 0 || foreign(), "an extent is pinned by nobody");
                 assert!(!running || disk.log.pinned_count() > 0, "every running write is pinned");
             }
             assert!(volume.disk_state != DiskState::UpToDate || volume.disk.is_some(), "UpToDate needs a disk");
         }
-        if self.is_multi_copy() {
-            self.check_multi_copy();
-        }
+        self.check_rules();
         for (number, peer) in self.peers.entries() {
             for (volume, at) in peer.volumes.entries() {
                 let conn = self.view(volume, number).conn;
@@ -52,7 +50,7 @@ impl Resource {
             let both = self.role == Role::Primary && peer.role == Role::Primary;
             // A former multi-copy Primary may still claim the role. No copy accepts its writes.
             assert!(
-                !both || peer.settings.allow_two_primaries || self.is_multi_copy(),
+                !both || peer.settings.allow_two_primaries || !self.rules.negotiate_changes(),
                 "two primaries with peer {number}"
             );
             let discards_data = self.role == Role::Primary && peer.split_brain.discards_my_data();

@@ -10,10 +10,10 @@
 //! | Folder | Responsible for |
 //! |---|---|
 //! | `request` | Application writes, reads and flushes. Start here: its `mod.rs` lists the steps of a write. |
-//! | `state` | Role, disk and connection states: DRBD's rules, promotion, data generations, fencing |
+//! | `state` | Role, disk and connection states: their transitions, promotion, attach and detach |
 //! | `admin` | Commands, status, `why` and handlers |
 //! | `dispatch` | Routing packets and disk completions, and calling the sub-machines |
-//! | `multi_copy` | The rules for more than two copies, in place of the handshake and the state rules of `state` |
+//! | `rules` | The rules of a pair, the multi-copy rules, and every choice between them |
 //!
 //! The other folders are sub-machines. Each owns its state, borrows a small context for one call, and returns an
 //! outcome for what it cannot do itself. `dispatch` describes the pattern.
@@ -24,8 +24,7 @@
 //! | `disk` | Local I/O, the order of metadata writes, attach, detach, resize and checkpoints |
 //! | `receiver` | The peer's writes and reads on the local disk |
 //! | `resync` | The bitmap exchange, and copying out-of-sync blocks |
-//! | `verify` | Online verify and repair |
-//! | `split_brain` | Split-brain resolution and undo snapshots |
+//! | `undo` | Undo snapshots of data that a resync or a repair overwrites |
 //! | `progress` | Finding hung and slow copies, and deciding when they return |
 //! | `lease` | The reply gate, the in-sync set and the cluster handshake |
 //!
@@ -92,26 +91,26 @@ pub use undo::snapshot;
 use crate::model::ids::Ticket;
 use crate::model::state::Role;
 use crate::model::time::{Instant, earlier};
-use crate::replica::action::{Action, LogLevel};
+use crate::replica::action::Action;
 use crate::replica::admin::command::Commands;
 use crate::replica::connection::state::SharedConnectionState;
 use crate::replica::disk::io::Ticketed;
 use crate::replica::event::{Event, Request};
-use crate::replica::index::{IndexVec, KeyedSlab, PeerIndex, VolumeIndex};
+use crate::replica::index::{KeyedSlab, PeerIndex, VolumeIndex};
 use crate::replica::lease::state::LeaseState;
 use crate::replica::output::Output;
-use crate::replica::peer::Peer;
+use crate::replica::peer::{Peer, Peers};
 use crate::replica::random::Random;
 use crate::replica::range_locks::ReadyQueue;
 use crate::replica::receiver::state::ReceiverState;
 use crate::replica::request::state::RequestState;
 use crate::replica::resync::state::ResyncState;
-use crate::replica::rules::multi_copy::state::MultiCopyState;
-use crate::replica::rules::pair::verify::state::VerifyState;
+use crate::replica::rules::Rules;
+use crate::replica::rules::pair::PairState;
 use crate::replica::settings::{PEERS_MAX, Settings};
 use crate::replica::undo::state::UndoState;
 use crate::replica::undo::store::StoreError;
-use crate::replica::volume::{Owner, Volume};
+use crate::replica::volume::{Owner, Volume, Volumes};
 
 /// A replicated resource on this node.
 #[derive(Debug)]
@@ -124,8 +123,8 @@ pub struct Resource {
     suspended_no_data: bool,
     /// True while `Down` runs: no new connection or request is accepted.
     going_down: bool,
-    volumes: IndexVec<VolumeIndex, Volume>,
-    peers: IndexVec<PeerIndex, Peer>,
+    volumes: Volumes,
+    peers: Peers,
     /// The disk operations in flight, by ticket.
     pending: KeyedSlab<Ticket, Ticketed>,
     commands: Commands,
@@ -135,11 +134,10 @@ pub struct Resource {
     requests: RequestState,
     receiver: ReceiverState,
     resync: ResyncState,
-    verify: VerifyState,
     undo: UndoState,
     lease: LeaseState,
     connection: SharedConnectionState,
-    copies: MultiCopyState,
+    rules: Rules,
 }
 
 impl Resource {
@@ -151,12 +149,11 @@ impl Resource {
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         assert!(settings.peers.len() <= PEERS_MAX, "more peers than the protocol's rules cover");
-        Self::with_rules(settings, None)
+        Self::with_rules(settings, Rules::Pair(PairState::default()))
     }
 
-    /// Creates a resource with multi-copy rules if it has options for them, and otherwise with two-copy rules.
-    fn with_rules(settings: Settings, multi_copy: Option<MultiCopyOptions>) -> Self {
-        let volumes: IndexVec<_, _> = settings.volumes.iter().cloned().map(Volume::new).collect();
+    fn with_rules(settings: Settings, rules: Rules) -> Self {
+        let volumes: Volumes = settings.volumes.iter().cloned().map(Volume::new).collect();
         let peers = settings.peers.iter().map(|peer| Peer::new(peer.clone(), volumes.len())).collect();
         Self {
             role: Role::Secondary,
@@ -173,11 +170,10 @@ impl Resource {
             requests: RequestState::default(),
             receiver: ReceiverState::default(),
             resync: ResyncState::default(),
-            verify: VerifyState::default(),
             undo: UndoState::default(),
             lease: LeaseState::new(settings.is_managed, settings.peers.len()),
             connection: SharedConnectionState::default(),
-            copies: MultiCopyState::new(multi_copy, &settings),
+            rules,
             settings,
         }
     }
@@ -209,13 +205,12 @@ impl Resource {
 
     fn dispatch(&mut self, event: Event) {
         if self.may_start_work(&event) {
-            self.wake_progress();
+            self.connection.wake_progress(self.out.now, &self.peers);
         }
         match event {
             Event::Request(request) => self.on_request(request),
             Event::Command { id, command } => self.on_command(id, command),
-            Event::CommandGivenUp(id) if self.is_multi_copy() => self.cancel_multi_copy_command(id),
-            Event::CommandGivenUp(id) => self.cancel_command(id),
+            Event::CommandGivenUp(id) => self.on_command_given_up(id),
             Event::Disk { ticket, result } => self.on_disk(ticket, result),
             Event::Stored { ticket, result } => self.on_stored(ticket, result.map_err(StoreError)),
             Event::SnapshotFound { volume, found } => self.volumes[VolumeIndex(volume)].snapshots.on_found(found),
@@ -242,56 +237,12 @@ impl Resource {
                 self.on_measured(VolumeIndex(volume), data_bytes, metadata_bytes);
             }
             Event::HandlerEnded { id, exit } => self.on_handler_ended(id, exit),
-            Event::Advance(_) | Event::Standing(_) | Event::Acquainted(_) if self.is_multi_copy() => {}
+            Event::Advance(_) | Event::Standing(_) | Event::Acquainted(_) if self.rules.follow_view() => {}
             Event::Permitted(grant) => self.on_grant(grant),
             Event::Advance(generations) => self.on_generations_assigned(generations),
             Event::Standing(counts) => self.lease.on_membership(counts),
-            Event::Acquainted(expected) => self.on_expectations(expected),
+            Event::Acquainted(expected) => self.peers.on_expectations(&mut self.out, &mut self.lease, expected),
             Event::Timer => self.on_timer(),
-        }
-    }
-
-    /// Starts all work that has become possible, and repeats until nothing changes. Never blocks.
-    fn settle(&mut self) {
-        if self.is_multi_copy() {
-            return self.settle_multi_copy();
-        }
-        loop {
-            let before = self.out.actions.len();
-            self.out.needs_another_pass = false;
-            while let Some((volume, owner)) = self.ready.pop_front() {
-                self.run_owner(volume, owner);
-            }
-            self.peers.indices().for_each(|peer| self.settle_kept_writes(peer));
-            for volume in self.volumes.indices() {
-                self.settle_repair(volume);
-                for peer in self.peers.indices() {
-                    self.settle_disk_record(volume, peer);
-                    self.settle_differences(volume, peer);
-                }
-                self.settle_snapshot(volume);
-                self.settle_disk(volume);
-                self.settle_attach(volume);
-                self.settle_blocked(volume);
-                self.settle_checkpoints(volume);
-            }
-            self.apply_in_sync_set();
-            self.settle_deferred_states();
-            for peer in self.peers.indices() {
-                self.volumes.indices().for_each(|volume| self.settle_generation_before_resync(volume, peer));
-            }
-            self.settle_fencing();
-            for peer in self.peers.indices() {
-                self.start_queued_reads(peer);
-                self.volumes.indices().for_each(|volume| self.settle_ahead(volume, peer));
-                self.update_throttle(peer);
-            }
-            self.peers.indices().for_each(|peer| self.link_if_ready(peer));
-            self.settle_resume();
-            self.settle_commands();
-            if self.ready.is_empty() && !self.out.needs_another_pass && self.out.actions.len() == before {
-                return;
-            }
         }
     }
 
@@ -300,14 +251,14 @@ impl Resource {
     pub fn next_deadline(&self) -> Option<Instant> {
         let own = earlier(self.disk_deadline(), self.connection.rejoin_deadline());
         let own = earlier(own, self.commands.resume.next_deadline());
-        let own = earlier(own, self.copies.next_deadline());
+        let own = earlier(own, self.rules.next_deadline());
         let own = earlier(own, self.connection.progress.next_tick);
         let with_volumes = self.volumes.iter().map(Volume::next_deadline).fold(own, earlier);
         self.peers.indices().map(|peer| self.peer_deadline(peer)).fold(with_volumes, earlier)
     }
 
     fn on_timer(&mut self) {
-        self.note_copy_change();
+        self.rules.note_change(&mut self.out);
         self.on_progress_timer();
         self.fail_timed_out_disks();
         self.settle_rejoin();
@@ -332,14 +283,5 @@ impl Resource {
             Owner::Repair(key) => self.continue_repair_run(key),
             Owner::LockedRead(id) => self.on_read_locked(id),
         }
-    }
-
-    /// The only peer of a two-copy resource. Code that would be wrong with several peers calls this.
-    fn sole_peer(&self) -> Option<PeerIndex> {
-        self.peers.indices().next().filter(|_| !self.is_multi_copy())
-    }
-
-    fn log(&mut self, level: LogLevel, message: impl Into<String>) {
-        self.out.log(level, message);
     }
 }

@@ -61,7 +61,10 @@ impl Peer {
     }
 }
 
-impl IndexVec<PeerIndex, Peer> {
+/// The peers of a resource.
+pub(super) type Peers = IndexVec<PeerIndex, Peer>;
+
+impl Peers {
     /// The only peer, if one is configured. Code that would be wrong with several peers calls this.
     pub(super) fn sole_peer(&self) -> Option<&Peer> {
         self.iter().next()

@@ -13,7 +13,7 @@ use crate::replica::disk::metadata_writer::Then;
 use crate::replica::disk::slots::MemoryMarks;
 use crate::replica::disk::state::Backing;
 use crate::replica::disk::store::Store;
-use crate::replica::index::{KeyedSlab, PeerWriteKey, VolumeIndex, WriteKey};
+use crate::replica::index::{IndexVec, KeyedSlab, PeerWriteKey, VolumeIndex, WriteKey};
 use crate::replica::range_locks::{RangeLocks, ReadyQueue};
 use crate::replica::receiver::PeerReadKey;
 use crate::replica::receiver::state::VolumeReceiver;
@@ -53,6 +53,9 @@ pub(super) struct Counters {
     pub(super) activity_writes: u64,
     pub(super) bitmap_writes: u64,
 }
+
+/// The volumes of a resource.
+pub(super) type Volumes = IndexVec<VolumeIndex, Volume>;
 
 /// A volume of the resource.
 #[derive(Debug)]

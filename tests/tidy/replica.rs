@@ -1,4 +1,5 @@
-//! The structure of `src/replica`: its structs stay small, and only the coordinating folders see the whole resource.
+//! The structure of `src/replica`: its structs stay small, only the coordinating folders see the whole resource, and only
+//! `rules` chooses between the two sets of rules.
 
 use crate::repository::{Violation, assert_clean, lines, sources, violation};
 use crate::rust_text::{code_of, has_word, without_strings, without_tests};
@@ -6,7 +7,44 @@ use crate::rust_text::{code_of, has_word, without_strings, without_tests};
 const FIELDS_MAX: usize = 20;
 
 /// The folders that may contain `impl Resource`, as the files directly in `src/replica` may.
-const COORDINATING: &[&str] = &["admin", "dispatch", "multi_copy", "request", "state"];
+const COORDINATING: &[&str] = &["admin", "dispatch", "request", "rules", "state"];
+
+/// The sub-machines inside a coordinating folder.
+const NESTED_SUB_MACHINES: &[&str] = &["src/replica/rules/pair/split_brain/", "src/replica/rules/pair/verify/"];
+
+/// Lower this limit when methods move away. Never raise it.
+const RESOURCE_METHODS_MAX: usize = 800;
+
+/// The code that may name a set of rules: the seam, the constructor, and what shows the rules to operators.
+const NAMING_RULES: &[&str] =
+    &["src/replica/rules/", "src/replica/mod.rs", "src/replica/admin/status.rs", "src/replica/admin/why"];
+
+#[test]
+fn resource_has_a_limited_number_of_methods() {
+    let methods: usize = sources("src/replica", "rs").iter().map(|(_, text)| resource_methods(text)).sum();
+    assert!(
+        methods <= RESOURCE_METHODS_MAX,
+        "`Resource` has {methods} methods: move logic to the type that owns its state"
+    );
+}
+
+#[test]
+fn shared_code_names_neither_set_of_rules() {
+    assert_clean(sources("src/replica", "rs"), named_rules);
+}
+
+#[test]
+fn only_methods_of_resource_are_counted() {
+    let methods = "{\n    /// A fn.\n    fn a() {\n    }\n    pub(super) const fn b(\n        c: fn(),\n    ) {}\n}\n";
+    assert_eq!(resource_methods(&format!("impl Resource {methods}impl Peer {methods}impl Resource {methods}")), 4);
+}
+
+#[test]
+fn a_planted_choice_of_rules_in_shared_code_is_caught() {
+    let planted = "//! Words.\nif self.is_multi_copy() {}\nlet Rules::Pair(_) = rules;\nrules.awaits(peer);\n";
+    assert_eq!(lines(named_rules("src/replica/request/flush.rs", planted)), [2, 3]);
+    assert_eq!(named_rules("src/replica/rules/route.rs", planted), []);
+}
 
 #[test]
 fn replica_structs_have_at_most_20_fields() {
@@ -62,12 +100,39 @@ fn large_structs(path: &str, text: &str) -> Vec<Violation> {
 /// Returns each `impl Resource` in the folder of a sub-machine.
 fn misplaced_impls(path: &str, text: &str) -> Vec<Violation> {
     let folder = path.strip_prefix("src/replica/").and_then(|inside| inside.split_once('/'));
-    if folder.is_none_or(|(folder, _)| COORDINATING.contains(&folder)) {
+    let is_nested = NESTED_SUB_MACHINES.iter().any(|folder| path.starts_with(folder));
+    if !is_nested && folder.is_none_or(|(folder, _)| COORDINATING.contains(&folder)) {
         return Vec::new();
     }
-    let is_impl = |line: &str| line.trim_start().starts_with("impl") && has_word(line, "Resource");
+
     let message = "`impl Resource` in a sub-machine: take a context and return an outcome";
     let code = code_of(text);
-    let found = code.lines().enumerate().filter(|(_, line)| is_impl(line));
+    let found = code.lines().enumerate().filter(|(_, line)| is_impl_of_resource(line));
+    found.map(|(index, _)| violation(path, index + 1, message.into())).collect()
+}
+
+fn is_impl_of_resource(line: &str) -> bool {
+    line.trim_start().starts_with("impl") && has_word(line, "Resource")
+}
+
+/// Counts the functions in each `impl Resource` of a file.
+fn resource_methods(text: &str) -> usize {
+    let (mut is_inside, mut methods) = (false, 0);
+    for line in code_of(text).lines() {
+        is_inside = is_impl_of_resource(line) || is_inside && line != "}";
+        methods += usize::from(is_inside && without_strings(line).contains(" fn "));
+    }
+    methods
+}
+
+/// Returns each line of shared code that chooses between the sets of rules.
+fn named_rules(path: &str, text: &str) -> Vec<Violation> {
+    if path.contains("/tests") || NAMING_RULES.iter().any(|allowed| path.starts_with(allowed)) {
+        return Vec::new();
+    }
+    let names = ["multi_copy", "MultiCopy", "with_copies", "Rules::Pair"];
+    let message = "shared code names a set of rules: add a question or a route in `rules`";
+    let code = code_of(text);
+    let found = code.lines().enumerate().filter(|(_, line)| names.iter().any(|name| line.contains(name)));
     found.map(|(index, _)| violation(path, index + 1, message.into())).collect()
 }

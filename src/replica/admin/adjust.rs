@@ -70,7 +70,7 @@ impl Resource {
         wanted: PeerSettings,
         digests: Digests,
     ) -> bool {
-        let before = self.own_protocol(peer);
+        let before = self.peers[peer].own_protocol();
         let is_same = has_same_handshake_options(&self.peers[peer], &wanted, &digests);
         self.peers[peer].digests = digests;
         self.peers[peer].settings = wanted;
@@ -78,13 +78,13 @@ impl Resource {
             return false;
         }
         self.peers[peer].connection.set_new_options(true);
-        let after = self.own_protocol(peer);
+        let after = self.peers[peer].own_protocol();
         if self.peers[peer].connection.is_establishing() {
             // Retry now: the last attempt may have failed on an option that was just corrected.
             self.end_link(peer, ConnectionState::Unconnected);
             self.start_connecting(peer, Duration::ZERO);
-        } else if before != after && self.version(peer) >= VERSION_MIN {
-            self.send_connection(peer, Stream::Data, &Packet::ProtocolUpdate(after));
+        } else if before != after && self.peers[peer].version() >= VERSION_MIN {
+            self.peers[peer].send_connection(&mut self.out, Stream::Data, &Packet::ProtocolUpdate(after));
         }
         true
     }

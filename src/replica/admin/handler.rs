@@ -7,10 +7,12 @@
 //!
 //! `engine` builds the command and its environment, and `fencing` applies the result of `fence-peer`.
 
+use super::command::Commands;
 use crate::model::ids::HandlerId;
-use crate::replica::Resource;
 use crate::replica::action::Action;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::output::Output;
+use crate::replica::settings::Settings;
 
 /// The events for which a handler can be configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -76,47 +78,32 @@ pub(in crate::replica) fn describe_exit(exit: Option<u8>) -> String {
     exit.map_or_else(|| "did not exit normally".to_owned(), |code| format!("returned {code}"))
 }
 
-impl Resource {
-    /// True if this handler is configured.
-    fn has_handler(&self, handler: Handler) -> bool {
-        self.settings.handlers.contains_key(&handler)
-    }
-
+impl Commands {
     /// Requests a run of a handler and returns the run's ID. `None` if the handler is not configured.
     pub(in crate::replica) fn run_handler(
         &mut self,
+        out: &mut Output,
+        settings: &Settings,
         handler: Handler,
         volume: Option<VolumeIndex>,
         peer: Option<PeerIndex>,
     ) -> Option<HandlerId> {
         let (volume, peer) = (volume.map(|volume| volume.0), peer.map(|peer| peer.0));
-        if !self.has_handler(handler) {
-            self.out.actions.push(Action::MissHandler { handler, volume, peer });
+        if !settings.has_handler(handler) {
+            out.actions.push(Action::MissHandler { handler, volume, peer });
             return None;
         }
-        self.commands.handlers_run += 1;
-        let id = HandlerId(self.commands.handlers_run);
-        self.out.actions.push(Action::RunHandler { id, handler, volume, peer });
+        self.handlers_run += 1;
+        let id = HandlerId(self.handlers_run);
+        out.actions.push(Action::RunHandler { id, handler, volume, peer });
         Some(id)
     }
+}
 
-    /// Passes a handler's exit code to the fencing or resync that waits for it. Other results are ignored.
-    pub(in crate::replica) fn on_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
-        if self.is_multi_copy() {
-            return self.on_session_handler_ended(id, exit);
-        }
-        for peer in self.peers.indices() {
-            if self.peers[peer].changes.fence == Some(id) {
-                return self.on_fence_ended(peer, exit);
-            }
-            for volume in self.volumes.indices() {
-                if let Some((run, handler)) = self.peers[peer].volumes[volume].resync.running_handler()
-                    && run == id
-                {
-                    return self.on_before_resync_ended(volume, peer, handler, exit);
-                }
-            }
-        }
+impl Settings {
+    /// True if this handler is configured.
+    fn has_handler(&self, handler: Handler) -> bool {
+        self.handlers.contains_key(&handler)
     }
 }
 

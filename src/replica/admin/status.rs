@@ -13,6 +13,7 @@ use crate::model::units::BlockIndex;
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::peer::Peer;
+use crate::replica::request::state::RequestState;
 use crate::replica::resync::progress::BLOCK_KIB;
 use crate::replica::settings::Fencing;
 use crate::replica::volume::Volume;
@@ -48,7 +49,7 @@ impl Resource {
             is_suspended: self.suspended,
             is_split_brain: self.split_brain(index.0).is_some(),
             verified: self.verified_at(index),
-            verify_of_copies: self.is_multi_copy().then(|| self.copies.verify_condition(index)),
+            verify_of_copies: self.rules.verify_condition(index),
         })
     }
 
@@ -74,7 +75,7 @@ impl Resource {
             suspended: Suspended {
                 user: self.suspended,
                 no_data: self.suspended_no_data,
-                fencing: self.lease.gate().is_frozen() || self.is_below_minimum(),
+                fencing: self.lease.gate().is_frozen() || self.rules.is_below_minimum(&self.lease),
             },
             is_granted: self.lease.gate().is_managed(),
             write_ordering: if self.volumes.iter().all(|volume| volume.settings.disk_flushes) {
@@ -107,13 +108,16 @@ impl Resource {
     /// When a verify of every block last ended.
     fn verified_at(&self, volume: VolumeIndex) -> Option<Instant> {
         self.sole_peer()
-            .map_or(self.copies.verified_at(volume), |peer| self.peers[peer].volumes[volume].verify.completed_at())
+            .map_or(self.rules.verified_at(volume), |peer| self.peers[peer].volumes[volume].verify.completed_at())
     }
 
     /// The regions that any other copy lacks. Each shows the copy that lacks most of it, which needs no scan of the bits.
     fn map(&self, volume: VolumeIndex) -> Option<Vec<u8>> {
         let disk = self.volumes[volume].disk.as_ref()?;
-        let slots = self.peers.indices().filter_map(|peer| disk.try_slot(self.slot_node(volume, peer).index()));
+        let slots = self
+            .peers
+            .indices()
+            .filter_map(|peer| disk.try_slot(self.rules.slot_node(volume, peer, &self.peers[peer]).index()));
         let slots: BTreeSet<usize> = slots.filter(|slot| disk.bitmap.count(*slot) > 0).collect();
         let percent = |cell: u64| {
             let [first, end] = [cell, cell + 1].map(|edge| BlockIndex(disk.bitmap.blocks() * edge / MAP_CELLS));
@@ -135,30 +139,15 @@ impl Resource {
             written_kib: state.counters.sectors_written / 2,
             al_writes: state.counters.activity_writes,
             bm_writes: state.counters.bitmap_writes,
-            upper_pending: self.upper_pending(volume),
+            upper_pending: self.requests.upper_pending(&self.volumes[volume], volume),
             lower_pending: state.in_flight as u64,
             blocked_upper: self.is_blocked(volume),
-            client: self.is_client(volume),
+            client: self.volumes[volume].is_client(),
             open: state.openers > 0,
             nbd: Vec::new(),
             backing_dev: state.settings.backing_device.clone().filter(|_| state.disk.is_some()),
             reason: state.detach_reason().map(|(_, reason)| reason.clone()),
         }
-    }
-
-    /// True if the volume is intentionally diskless on this node.
-    pub(in crate::replica) fn is_client(&self, volume: VolumeIndex) -> bool {
-        let state = &self.volumes[volume];
-        state.settings.backing_device.is_none() && state.disk_state == DiskState::Diskless
-    }
-
-    /// The number of application requests without a reply: blocked, reading, flushing or writing.
-    fn upper_pending(&self, volume: VolumeIndex) -> u64 {
-        let state = &self.volumes[volume];
-        let writes = self.requests.writes.iter().filter(|(_, write)| write.volume == volume && !write.is_completed());
-        let writing: BTreeSet<_> = writes.map(|(_, write)| write.parent).collect();
-        (state.requests.blocked.len() + self.reads_pending(volume) + state.requests.flushes.len() + writing.len())
-            as u64
     }
 
     fn peer_status(&self, peer: PeerIndex, now: Instant) -> PeerStatus {
@@ -181,7 +170,7 @@ impl Resource {
                 ReplicationProtocol::B => 'B',
                 ReplicationProtocol::C => 'C',
             }),
-            congested: self.backlog(peer) > CONGESTED_BYTES || is_ahead,
+            congested: self.peers[peer].backlog() > CONGESTED_BYTES || is_ahead,
             ap_in_flight: writes.map(|(_, write)| write.range.sectors).sum(),
             rs_in_flight: resync,
             epochs: (state.log.len() + state.receiver.epochs().open_epochs()) as u64,
@@ -196,7 +185,7 @@ impl Resource {
         let view = self.view(volume, peer);
         let state = &self.peers[peer].volumes[volume];
         let resyncing = state.resync.requested().ranges + self.resync.unconfirmed(&state.resync).ranges;
-        let (comparing, digesting) = self.verify.open_comparisons(volume, peer);
+        let (comparing, digesting) = self.rules.open_comparisons(volume, peer);
         let replies_pending = self.resync.unacknowledged(volume, peer, &state.resync) + digesting;
         PeerVolumeStatus {
             number: self.volumes[volume].settings.number.0,
@@ -211,12 +200,31 @@ impl Resource {
             received_kib: state.counters.sectors_received / 2,
             sent_kib: state.counters.sectors_sent / 2,
             out_of_sync_kib: self.bits_left(volume, peer) * BLOCK_KIB,
-            pending: state.counters.pending_acks + self.remote_pieces(volume, peer) + resyncing + comparing,
-            unacked: state.counters.unacked + self.peer_reads(volume, peer) + replies_pending,
+            pending: state.counters.pending_acks + self.requests.remote_pieces(volume, peer) + resyncing + comparing,
+            unacked: state.counters.unacked
+                + self.receiver.peer_reads(&self.peers[peer], volume, peer)
+                + replies_pending,
             // A resync whose source has gone Ahead makes no progress, so none is shown.
             sync: state.verify.status(now).or_else(|| {
                 state.resync.status(now, self.bits_left(volume, peer)).filter(|_| view.conn != ConnectionState::Behind)
             }),
         }
+    }
+}
+
+impl RequestState {
+    /// The number of application requests without a reply: blocked, reading, flushing or writing.
+    fn upper_pending(&self, local: &Volume, volume: VolumeIndex) -> u64 {
+        let writes = self.writes.iter().filter(|(_, write)| write.volume == volume && !write.is_completed());
+        let writing: BTreeSet<_> = writes.map(|(_, write)| write.parent).collect();
+        (local.requests.blocked.len() + self.reads_pending(volume) + local.requests.flushes.len() + writing.len())
+            as u64
+    }
+}
+
+impl Volume {
+    /// True if the volume is intentionally diskless on this node.
+    pub(in crate::replica) fn is_client(&self) -> bool {
+        self.settings.backing_device.is_none() && self.disk_state == DiskState::Diskless
     }
 }

@@ -43,9 +43,12 @@ pub(in crate::replica) struct Facts {
     pub(in crate::replica) disk_state: DiskState,
     /// True if a usable disk is attached.
     pub(in crate::replica) has_disk: bool,
-    pub(in crate::replica) is_multi_copy: bool,
-    /// Under multi-copy rules: true while this node is the copy in a session, or is being promoted.
-    pub(in crate::replica) expects_writes: bool,
+    /// True if the bitmap slots are assigned after the attach, and the superblock has no entries per peer.
+    pub(in crate::replica) has_slot_map: bool,
+    /// True if only the Primary decides the size, so that an attach keeps the one in the superblock.
+    pub(in crate::replica) takes_size_from_primary: bool,
+    /// Whether this node has accepted a Primary, or is being promoted. `None` if the states of the peers show that.
+    pub(in crate::replica) expects_writes: Option<bool>,
     /// The configured peers, by index.
     pub(in crate::replica) peers: [Option<PeerFacts>; PEER_SLOTS],
 }

@@ -22,7 +22,7 @@ impl Backing {
 
     /// Renumbers a superblock that has just been read, if that is permitted and needed. The attach writes it back.
     pub(super) fn swap_node_ids(&self, cx: &mut Context<'_>, superblock: &mut Superblock) {
-        let Some(peer) = cx.resource.sole_peer().filter(|_| !cx.facts.is_multi_copy) else { return };
+        let Some(peer) = cx.resource.sole_peer().filter(|_| !cx.facts.has_slot_map) else { return };
         let (own, other) = (cx.resource.node_id, peer.node_id);
         if !self.may_swap_node_ids || superblock.node_id != Some(other) {
             return;
@@ -43,7 +43,7 @@ impl Backing {
 
 /// The peers that need a bitmap slot at attach. A multi-copy volume assigns its slots later (`slots`).
 pub(super) fn slot_owners(cx: &Context<'_>) -> Vec<NodeId> {
-    cx.resource.peers.iter().filter(|_| !cx.facts.is_multi_copy).map(|peer| peer.node_id).collect()
+    cx.resource.peers.iter().filter(|_| !cx.facts.has_slot_map).map(|peer| peer.node_id).collect()
 }
 
 /// Enters the node IDs in v09 metadata, which lacks them when new. A peer without a bitmap slot gets a free one;

@@ -163,7 +163,7 @@ impl Store {
                 && view.pdsk > DiskState::Negotiating
                 && view.pdsk != DiskState::Unknown
         };
-        let is_accepted = if facts.is_multi_copy { facts.expects_writes } else { facts.peers().any(is_compared) };
+        let is_accepted = facts.expects_writes.unwrap_or_else(|| facts.peers().any(is_compared));
         ownership.is_confirmed |=
             facts.disk_state > DiskState::Negotiating && (facts.role == Role::Primary || is_accepted);
         if ownership.is_confirmed {

@@ -74,8 +74,7 @@ impl Disk {
         let is_diskless_primary =
             |peer: &PeerFacts| peer.view.pdsk < DiskState::Inconsistent && peer.view.peer == Role::Primary;
         let had_primary_ind = self.superblock.flags.contains(DeviceFlags::PRIMARY_IND);
-        let logs_peer_writes =
-            if facts.is_multi_copy { facts.expects_writes } else { facts.peers().any(is_diskless_primary) };
+        let logs_peer_writes = facts.expects_writes.unwrap_or_else(|| facts.peers().any(is_diskless_primary));
         let primary_ind = self.next_primary_ind(facts.role == Role::Primary || logs_peer_writes);
         let is_v09 = self.superblock.format == Format::V09;
         let flags = &mut self.superblock.flags;
@@ -86,7 +85,7 @@ impl Disk {
         flags.set(DeviceFlags::PRIMARY_IND, primary_ind);
         flags.set(DeviceFlags::CRASHED_PRIMARY, self.crashed_primary || (is_v09 && primary_ind));
         // Multi-copy rules use no flags per peer, and v08 has room for only one set.
-        for PeerFacts { node_id, view, .. } in facts.peers().filter(|_| !facts.is_multi_copy) {
+        for PeerFacts { node_id, view, .. } in facts.peers().filter(|_| !facts.has_slot_map) {
             let index = self.peer_index(node_id.index());
             let is_outdated = (DiskState::Inconsistent..=DiskState::Outdated).contains(&view.pdsk);
             self.superblock.set_peer_flag(index, PeerFlags::CONNECTED, view.conn > ConnectionState::WfReportParams);

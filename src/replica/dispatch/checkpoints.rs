@@ -40,7 +40,7 @@ impl Resource {
         self.sole_peer().filter(|peer| {
             let view = self.view(volume, *peer);
             let are_good = [view.disk, view.pdsk] == [DiskState::UpToDate; 2];
-            view.conn == ConnectionState::Connected && are_good && self.has_feature(*peer, Features::WORDS)
+            view.conn == ConnectionState::Connected && are_good && self.peers[*peer].has_feature(Features::WORDS)
         })
     }
 
@@ -114,8 +114,13 @@ impl Resource {
         }
     }
 
-    pub(super) fn on_checkpoint_message(&mut self, volume: VolumeIndex, peer: PeerIndex, message: CheckpointMessage) {
-        if self.has_feature(peer, Features::WORDS) {
+    pub(in crate::replica) fn on_checkpoint_message(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        message: CheckpointMessage,
+    ) {
+        if self.peers[peer].has_feature(Features::WORDS) {
             // The previous packet may have changed a state.
             self.settle_checkpoints(volume);
             self.run_checkpoints(volume, |checkpoints, cx| checkpoints.on_message(cx, message));

@@ -8,6 +8,9 @@ use crate::replica::Resource;
 use crate::replica::connection::link::Link;
 use crate::replica::connection::reader::ReceiveLoad;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::output::Output;
+use crate::replica::peer::Peer;
+use crate::replica::receiver::state::ReceiverState;
 use crate::replica::volume::Owner;
 use crate::wire::framing::{Features, PROTOCOL_MAX, Stream};
 
@@ -58,7 +61,8 @@ impl Resource {
     /// Processes all complete packets buffered for a stream. This may end the link.
     pub(in crate::replica) fn read_packets(&mut self, peer: PeerIndex, stream: Stream) {
         loop {
-            let load = if stream == Stream::Data { self.receive_load(peer).check() } else { Ok(()) };
+            let load =
+                if stream == Stream::Data { self.peers[peer].receive_load(&self.receiver).check() } else { Ok(()) };
             let Some(link) = self.peers[peer].link_mut() else { return };
             if let Err(failure) = load {
                 return self.fail_link(peer, failure);
@@ -110,17 +114,6 @@ impl Resource {
 
 /// Flow control.
 impl Resource {
-    #[inline]
-    fn receive_load(&self, peer: PeerIndex) -> ReceiveLoad {
-        let towards = &self.peers[peer];
-        let held: usize = towards.volumes.iter().map(|volume| volume.receiver.throttled_reads()).sum();
-        ReceiveLoad {
-            bytes: towards.receiver.received_bytes(),
-            writes: (self.receiver.write_count() + towards.receiver.epochs().barriers()) as u64,
-            reads: (towards.receiver.queued_reads() + held) as u64,
-        }
-    }
-
     /// Pauses or resumes reading the data stream; see [`Link::must_throttle`].
     pub(in crate::replica) fn update_throttle(&mut self, peer: PeerIndex) {
         let stop = self.must_throttle(peer);
@@ -132,8 +125,10 @@ impl Resource {
     /// True if the data stream must not be read now.
     pub(in crate::replica) fn must_throttle(&self, peer: PeerIndex) -> bool {
         let Some(link) = self.peers[peer].link() else { return false };
-        let (load, buffers_max) = (self.receive_load(peer), self.peers[peer].settings.buffers_max);
-        let is_too_much = |load| link.must_throttle(load, buffers_max, || self.has_open_conflict(peer));
+        let (load, buffers_max) =
+            (self.peers[peer].receive_load(&self.receiver), self.peers[peer].settings.buffers_max);
+        let is_too_much =
+            |load| link.must_throttle(load, buffers_max, || self.receiver.has_open_conflict(self.role, peer));
         if !is_too_much(load) {
             return false;
         }
@@ -162,17 +157,17 @@ impl Resource {
         let of_volume = |volume: VolumeIndex| {
             let at = &state.volumes[volume];
             let tick = earlier(at.resync.next_tick(), at.verify.next_tick());
-            earlier(tick, earlier(at.receiver.throttle_deadline(), self.ahead_deadline(volume, peer)))
+            earlier(
+                tick,
+                earlier(
+                    at.receiver.throttle_deadline(),
+                    self.peers[peer].volumes[volume].ahead_deadline(self.view(volume, peer)),
+                ),
+            )
         };
         let lacks_volume = state.volumes.iter().any(|at| at.connection.sizes().is_none());
         let of_link = link.next_deadline(self.out.now, &state.settings, self.oldest_wait(peer), lacks_volume);
-        self.volumes.indices().map(of_volume).fold(earlier(of_link, self.epoch_deadline(peer)), earlier)
-    }
-
-    /// When to close the open epoch, so that a healthy peer can confirm it in time for any `ko-count`.
-    fn epoch_deadline(&self, peer: PeerIndex) -> Option<Instant> {
-        let towards = &self.peers[peer];
-        earlier(towards.log.due(), towards.log.open_since().map(|since| since + towards.settings.timeout / 2))
+        self.volumes.indices().map(of_volume).fold(earlier(of_link, self.peers[peer].epoch_deadline()), earlier)
     }
 
     /// The start of the oldest wait of an application write for the peer, if `ko-count` limits it.
@@ -191,8 +186,8 @@ impl Resource {
         let since = |owner| match owner {
             Owner::ResyncRead(read) => self.resync.unconfirmed_since(read, peer),
             Owner::ResyncPending(first) => self.peers[peer].volumes[volume].resync.requested_since(first),
-            Owner::Comparison(key) => self.verify.digest_awaited_since(key, peer),
-            Owner::Repair(key) => self.verify.run_awaited_since(key, peer),
+            Owner::Comparison(key) => self.rules.pair().verify.digest_awaited_since(key, peer),
+            Owner::Repair(key) => self.rules.pair().verify.run_awaited_since(key, peer),
             Owner::Write(_) | Owner::PeerWrite(_) | Owner::PeerRead(_) | Owner::ResyncWrite(_) => None,
             Owner::LockedRead(_) => None,
         };
@@ -223,8 +218,8 @@ impl Resource {
         if let Err(failure) = link.on_timer(&mut self.out, &state.settings, oldest_wait) {
             return self.fail_link(peer, failure);
         }
-        if self.epoch_deadline(peer).is_some_and(|at| at <= now) {
-            self.close_epoch(peer);
+        if self.peers[peer].epoch_deadline().is_some_and(|at| at <= now) {
+            self.peers[peer].close_epoch(&mut self.out);
         }
         for volume in self.volumes.indices() {
             self.on_resync_tick(volume, peer);
@@ -233,45 +228,56 @@ impl Resource {
     }
 }
 
-/// The link by index, for the coordinating code.
-impl Resource {
+impl Peer {
+    #[inline]
+    fn receive_load(&self, receiver: &ReceiverState) -> ReceiveLoad {
+        let held: usize = self.volumes.iter().map(|volume| volume.receiver.throttled_reads()).sum();
+        ReceiveLoad {
+            bytes: self.receiver.received_bytes(),
+            writes: (receiver.write_count() + self.receiver.epochs().barriers()) as u64,
+            reads: (self.receiver.queued_reads() + held) as u64,
+        }
+    }
+
+    /// When to close the open epoch, so that a healthy peer can confirm it in time for any `ko-count`.
+    fn epoch_deadline(&self) -> Option<Instant> {
+        earlier(self.log.due(), self.log.open_since().map(|since| since + self.settings.timeout / 2))
+    }
+
     /// Sends a keepalive ping and starts its timeout.
-    pub(in crate::replica) fn ping(&mut self, peer: PeerIndex) {
-        if let Some(link) = self.peers[peer].link_mut() {
-            link.ping(&mut self.out);
+    pub(in crate::replica) fn ping(&mut self, out: &mut Output) {
+        if let Some(link) = self.link_mut() {
+            link.ping(out);
         }
     }
 
     /// True if the ping with this number has been acknowledged.
-    pub(super) fn is_ping_acked(&self, peer: PeerIndex, ping: u64) -> bool {
-        self.peers[peer].link().is_some_and(|link| link.pings_acked() >= ping)
+    pub(super) fn is_ping_acked(&self, ping: u64) -> bool {
+        self.link().is_some_and(|link| link.pings_acked() >= ping)
     }
 
     /// Bytes queued on the data stream that the socket has not accepted yet.
-    pub(in crate::replica) fn backlog(&self, peer: PeerIndex) -> u64 {
-        self.peers[peer].link().map_or(0, Link::backlog)
+    pub(in crate::replica) fn backlog(&self) -> u64 {
+        self.link().map_or(0, Link::backlog)
     }
 
     /// The negotiated protocol version, or the highest supported one without a link.
-    pub(in crate::replica) fn version(&self, peer: PeerIndex) -> u32 {
-        self.peers[peer].link().map_or(PROTOCOL_MAX, Link::version)
+    pub(in crate::replica) fn version(&self) -> u32 {
+        self.link().map_or(PROTOCOL_MAX, Link::version)
     }
 
     /// True if the link to the peer has negotiated `feature`.
-    pub(in crate::replica) fn has_feature(&self, peer: PeerIndex, feature: Features) -> bool {
-        self.peers[peer].link().is_some_and(|link| link.has_feature(feature))
+    pub(in crate::replica) fn has_feature(&self, feature: Features) -> bool {
+        self.link().is_some_and(|link| link.has_feature(feature))
     }
 
     /// True if the peer understands the packet that only shimai nodes exchange.
-    pub(in crate::replica) fn has_extension(&self, peer: PeerIndex) -> bool {
-        self.peers[peer].link().is_some_and(Link::has_extension)
+    pub(in crate::replica) fn has_extension(&self) -> bool {
+        self.link().is_some_and(Link::has_extension)
     }
 
     /// True if the peer has not announced this volume by the handshake deadline, so it is not configured there.
-    pub(in crate::replica) fn is_unknown_to_peer(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let state = &self.peers[peer];
-        state.link().is_some_and(|link| {
-            state.volumes[volume].connection.is_unknown_to_peer(self.out.now, link, &state.settings)
-        })
+    pub(in crate::replica) fn is_unknown_to_peer(&self, now: Instant, volume: VolumeIndex) -> bool {
+        self.link().is_some_and(|link| self.volumes[volume].connection.is_unknown_to_peer(now, link, &self.settings))
     }
 }

@@ -7,11 +7,12 @@ use crate::control::refusal::StateRefusal;
 use crate::metadata::flags::DeviceFlags;
 use crate::metadata::label::Owner;
 use crate::model::ids::CommandId;
-use crate::model::state::{ConnectionState, DiskState};
+use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::time::Instant;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::action::Action;
+use crate::replica::admin::command::Commands;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::attached::Disk;
 use crate::replica::disk::context::{Context, Facts, Outcome, PeerFacts};
@@ -21,7 +22,10 @@ use crate::replica::disk::state::Backing;
 use crate::replica::disk::store::{Store, StoreEvent, StoreUse};
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::output::Output;
+use crate::replica::peer::{Peer, PeerVolume};
 use crate::replica::state::View;
+use crate::replica::volume::{Volume, Volumes};
 use crate::wire::framing::Features;
 use crate::wire::packet::Sizes;
 
@@ -36,10 +40,10 @@ impl Resource {
                 node_id: state.settings.node_id,
                 view: self.view(volume, peer),
                 is_linked: state.link().is_some(),
-                version: self.version(peer),
-                is_shimai: self.has_feature(peer, Features::WORDS),
-                confirms_shrink: self.has_feature(peer, Features::LAST_DISK),
-                zeroes_added_space: self.has_feature(peer, Features::ZEROED_GROWTH),
+                version: self.peers[peer].version(),
+                is_shimai: self.peers[peer].has_feature(Features::WORDS),
+                confirms_shrink: self.peers[peer].has_feature(Features::LAST_DISK),
+                zeroes_added_space: self.peers[peer].has_feature(Features::ZEROED_GROWTH),
                 resolves_conflicts: state.link().is_some_and(|link| link.resolves_conflicts()),
                 is_in_handshake: self.is_in_handshake(peer),
                 is_exchanging_bitmap: state.volumes[volume].resync.is_exchanging_bitmaps(),
@@ -54,8 +58,9 @@ impl Resource {
             role: self.role,
             disk_state: state.disk_state,
             has_disk: state.has_disk(),
-            is_multi_copy: self.is_multi_copy(),
-            expects_writes: self.expects_writes(volume),
+            has_slot_map: self.rules.follow_view(),
+            takes_size_from_primary: !self.rules.negotiate_changes(),
+            expects_writes: self.rules.expects_writes(volume),
             peers: std::array::from_fn(|peer| peer_facts(PeerIndex(peer))),
         }
     }
@@ -93,9 +98,9 @@ impl Resource {
         match outcome {
             Outcome::Continue => {}
             Outcome::MetadataLoaded(loaded) => {
-                self.load_last_shutdown(volume);
+                self.peers.load_last_shutdown(self.role, &self.volumes[volume], volume);
                 self.check_snapshot_disk(volume);
-                if !self.is_multi_copy() {
+                if self.rules.compare_generations() {
                     self.record_disk_found(volume);
                 }
                 self.with_backing(volume, |backing, cx| backing.read_bitmap(cx, loaded));
@@ -112,16 +117,7 @@ impl Resource {
                 self.volumes[volume].snapshots.on_superblock_written();
                 self.open_gates(volume);
             }
-            Outcome::CapacityKnown(placed) if self.is_multi_copy() => self.on_capacity_known(volume, placed),
-            Outcome::CapacityKnown(placed) => {
-                let is_zeroing = self.with_backing(volume, Backing::zero_added_space);
-                if !is_zeroing {
-                    self.reply_to_capacity_requests(volume);
-                }
-                if !is_zeroing || placed.is_err() {
-                    self.run_backing(volume, |backing, cx| backing.continue_resize(cx, placed));
-                }
-            }
+            Outcome::CapacityKnown(placed) => self.on_disk_measured(volume, placed),
             Outcome::RequestResize(peer, flags) => {
                 self.send_uuids(volume, peer);
                 self.send_sizes(volume, peer, Some(0), flags);
@@ -183,15 +179,9 @@ impl Resource {
         }
     }
 
-    pub(super) fn on_pages_written(&mut self, volume: VolumeIndex, pages: &[usize]) {
-        if let Some(disk) = self.volumes[volume].disk.as_mut() {
-            disk.on_pages_written(pages);
-        }
-    }
-
     pub(super) fn on_record_written(&mut self, volume: VolumeIndex) {
         let Some(admitted) = self.volumes[volume].disk.as_mut().map(Disk::on_log_record_written) else { return };
-        self.advance_log_timer(volume);
+        self.volumes[volume].advance_log_timer(self.out.now);
         if self.volumes[volume].has_disk() {
             // Otherwise the disk was dropped meanwhile, and the waiting writes continued without it.
             self.on_extents_hot(volume, &admitted);
@@ -221,7 +211,7 @@ impl Resource {
     pub(in crate::replica) fn on_write_back_timer(&mut self, volume: VolumeIndex) {
         let mut local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
         local.backing.on_write_back_timer(self.out.now, &mut local.disk);
-        self.advance_log_timer(volume);
+        self.volumes[volume].advance_log_timer(self.out.now);
     }
 
     /// Schedules a write of the volume's superblock. Returns its version, or `None` without a disk. See
@@ -240,34 +230,17 @@ impl Resource {
         }
     }
 
-    /// Handles a continuation whose disk is gone: any command that waits for it gets a reply.
-    pub(in crate::replica) fn continue_without_disk(&mut self, then: Then) {
-        match then {
-            Then::Answer(id) | Then::Invalidated(id) => self.reply_to_command(id, Err(StateRefusal::IsDiskless.into())),
-            Then::DemotedPages | Then::Demoted => self.on_secondary_role_durable(),
-            // `on_disk_lost_during_promotion` has handled these.
-            Then::Promoted | Then::Forced => {}
-            Then::MarkedInUse | Then::BitmapWritten | Then::Closed | Then::ClearPrimaryInd(_) => {}
-            Then::BitsBeforeSuperblock | Then::PagesRestored | Then::SendGeneration => {}
-            // `abandon_resize` has handled these.
-            Then::SizePages(_) | Then::SizeDurable(_) => {}
-            Then::CommitPages(_) | Then::CommitDurable(_) => {}
-            Then::SourcePages(_) | Then::SourceReady(_) => {}
-            Then::TargetPages(_) | Then::TargetReady(_) | Then::TargetPagesFinal(_) | Then::TargetFinished(_) => {}
-        }
-    }
-
     fn continue_with(&mut self, volume: VolumeIndex, then: Then) {
         self.out.needs_another_pass = true;
-        self.note_copy_change();
+        self.rules.note_change(&mut self.out);
         match then {
-            Then::Answer(id) => self.reply_to_command(id, Ok(())),
+            Then::Answer(id) => self.out.reply_to_command(id, Ok(())),
             Then::Invalidated(id) => self.after_superblock(volume, Then::Answer(id)),
             Then::MarkedInUse => self.run_backing(volume, Backing::on_marked_in_use),
             Then::Promoted => self.on_primary_role_durable(volume),
             Then::Forced => self.on_forced_generation_durable(volume),
             Then::DemotedPages => self.on_demotion_bitmap_written(volume),
-            Then::Demoted => self.on_secondary_role_durable(),
+            Then::Demoted => self.commands.on_secondary_role_durable(&mut self.out),
             Then::SourcePages(peer) => self.begin_source(volume, peer),
             Then::SourceReady(peer) => self.on_source_uuid_durable(volume, peer),
             Then::TargetPagesFinal(peer) => self.on_target_bitmap_written(volume, peer),
@@ -279,7 +252,7 @@ impl Resource {
             Then::BitsBeforeSuperblock | Then::PagesRestored => self.settle_disk(volume),
             Then::SendGeneration => self.send_new_generation(volume),
             Then::CommitPages(number) => self.on_commit_pages_written(volume, number),
-            Then::CommitDurable(number) => self.on_commit_durable(volume, number),
+            Then::CommitDurable(number) => self.rules.on_commit_durable(volume, number),
             Then::SizePages(sectors) => self.with_backing(volume, |_, cx| cx.on_size_pages_written(sectors)),
             Then::SizeDurable(sectors) => self.on_size_durable(volume, sectors),
             Then::ClearPrimaryInd(attempt) => self.with_backing(volume, |_, cx| cx.clear_primary_ind(attempt)),
@@ -312,18 +285,7 @@ impl Resource {
         }
     }
 
-    pub(super) fn on_added_space_zeroed(&mut self, volume: VolumeIndex, result: Result<(), DiskError>) {
-        if self.is_multi_copy() {
-            return self.on_space_of_copy_zeroed(volume, result);
-        }
-        self.with_backing(volume, |backing, cx| backing.on_piece_zeroed(cx, result.is_err()));
-        if let Err(error) = result {
-            // As after a failed metadata move, the disk is detached under every policy, which ends the resize.
-            self.on_metadata_error(volume, &error);
-        }
-    }
-
-    fn reply_to_capacity_requests(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn reply_to_capacity_requests(&mut self, volume: VolumeIndex) {
         for (peer, flags) in self.volumes[volume].backing.take_capacity_requests() {
             if self.view(volume, peer).conn >= ConnectionState::Connected {
                 self.run_backing(volume, |backing, cx| backing.follow_peer(cx, peer, flags, u64::MAX));
@@ -349,42 +311,16 @@ impl Resource {
         self.with_backing(volume, Backing::reply_with_size);
     }
 
-    /// Aborts the resizes in progress after the connection to `peer` has ended. See [`Backing::on_disconnected`].
-    pub(in crate::replica) fn abort_resizes(&mut self, peer: PeerIndex) {
-        self.volumes.iter_mut().for_each(|volume| volume.backing.on_disconnected(&mut self.out, self.role, peer));
-    }
-
     pub(in crate::replica) fn fail_resize_without_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.with_backing(volume, |backing, cx| backing.on_peer_disk_lost(cx, peer));
-    }
-
-    /// True if a volume waits for the peer to start the resync of added space.
-    pub(in crate::replica) fn awaits_added_space_resync(&self, peer: PeerIndex) -> bool {
-        self.peers[peer]
-            .volumes
-            .iter()
-            .any(|at| at.resync.is_due_after_grow() && at.conn == ConnectionState::WfSyncUuid)
     }
 
     /// Reconnects after a promotion if a volume waits for the resync of added space. A peer that sees the new role
     /// before it grows would expect this node to be the source.
     pub(in crate::replica) fn reconnect_if_awaiting_added_space(&mut self, peer: PeerIndex) {
-        if self.awaits_added_space_resync(peer) {
+        if self.peers[peer].awaits_added_space_resync() {
             self.force_reconnect(peer, "this node's role changed while a volume was growing");
         }
-    }
-
-    /// True if a resync of added space is about to start, although the state is still Connected.
-    pub(in crate::replica) fn will_resync_added_space(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        self.peers[peer].volumes[volume].resync.is_due_after_grow()
-            || self.volumes[volume].backing.will_resync_added_space(peer)
-    }
-
-    /// True if `range` extends beyond the durable size while a resize is being written. See
-    /// [`Backing::is_beyond_durable_end`].
-    #[inline]
-    pub(in crate::replica) fn is_beyond_durable_end(&self, volume: VolumeIndex, range: SectorRange) -> bool {
-        self.volumes[volume].backing.is_beyond_durable_end(range)
     }
 }
 
@@ -440,12 +376,65 @@ impl Resource {
     }
 
     pub(in crate::replica) fn note_if_unrelated(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        if let Some((own, theirs)) = self.own_tuple(volume, peer).zip(self.peer_tuple(volume, peer)) {
+        if let Some((own, theirs)) = self.own_tuple(volume, peer).zip(self.peers[peer].volumes[volume].peer_tuple()) {
             self.volumes[volume].store.note_if_unrelated(own, theirs);
         }
     }
+}
 
-    pub(in crate::replica) fn note_mismatch_with_peer(&mut self, volume: VolumeIndex) {
-        self.volumes[volume].store.note_mismatch_with_peer();
+impl Peer {
+    /// True if a volume waits for the peer to start the resync of added space.
+    pub(in crate::replica) fn awaits_added_space_resync(&self) -> bool {
+        self.volumes.iter().any(|at| at.resync.is_due_after_grow() && at.conn == ConnectionState::WfSyncUuid)
+    }
+}
+
+impl Volumes {
+    /// Aborts the resizes in progress after the connection to `peer` has ended. See [`Backing::on_disconnected`].
+    pub(in crate::replica) fn abort_resizes(&mut self, out: &mut Output, role: Role, peer: PeerIndex) {
+        self.iter_mut().for_each(|volume| volume.backing.on_disconnected(out, role, peer));
+    }
+}
+
+impl Commands {
+    /// Handles a continuation whose disk is gone: any command that waits for it gets a reply.
+    pub(in crate::replica) fn continue_without_disk(&mut self, out: &mut Output, then: Then) {
+        match then {
+            Then::Answer(id) | Then::Invalidated(id) => out.reply_to_command(id, Err(StateRefusal::IsDiskless.into())),
+            Then::DemotedPages | Then::Demoted => self.on_secondary_role_durable(out),
+            // `on_disk_lost_during_promotion` has handled these.
+            Then::Promoted | Then::Forced => {}
+            Then::MarkedInUse | Then::BitmapWritten | Then::Closed | Then::ClearPrimaryInd(_) => {}
+            Then::BitsBeforeSuperblock | Then::PagesRestored | Then::SendGeneration => {}
+            // `abandon_resize` has handled these.
+            Then::SizePages(_) | Then::SizeDurable(_) => {}
+            Then::CommitPages(_) | Then::CommitDurable(_) => {}
+            Then::SourcePages(_) | Then::SourceReady(_) => {}
+            Then::TargetPages(_) | Then::TargetReady(_) | Then::TargetPagesFinal(_) | Then::TargetFinished(_) => {}
+        }
+    }
+}
+
+impl Volume {
+    pub(super) fn on_pages_written(&mut self, pages: &[usize]) {
+        if let Some(disk) = self.disk.as_mut() {
+            disk.on_pages_written(pages);
+        }
+    }
+
+    /// True if a resync of added space is about to start, although the state is still Connected.
+    pub(in crate::replica) fn will_resync_added_space(&self, at: &PeerVolume, peer: PeerIndex) -> bool {
+        at.resync.is_due_after_grow() || self.backing.will_resync_added_space(peer)
+    }
+
+    /// True if `range` extends beyond the durable size while a resize is being written. See
+    /// [`Backing::is_beyond_durable_end`].
+    #[inline]
+    pub(in crate::replica) fn is_beyond_durable_end(&self, range: SectorRange) -> bool {
+        self.backing.is_beyond_durable_end(range)
+    }
+
+    pub(in crate::replica) fn note_mismatch_with_peer(&mut self) {
+        self.store.note_mismatch_with_peer();
     }
 }

@@ -8,10 +8,15 @@ use crate::replica::action::LogLevel;
 use crate::replica::admin::why::Explanation;
 use crate::replica::connection::handshake::{self, Context, Outcome};
 use crate::replica::connection::sizes::{self, LocalSizes};
+use crate::replica::connection::state::SharedConnectionState;
 use crate::replica::connection::sync_parameters;
 use crate::replica::disk::attached::Disk;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::output::Output;
+use crate::replica::peer::{Peer, PeerVolume, Peers};
 use crate::replica::settings::ResyncSettings;
+use crate::replica::volume::Volume;
+use crate::wire::copy_message::CopyMessage;
 use crate::wire::extension::Extension;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{ConnectionFeatures, Packet, Protocol, Sizes, SyncParam};
@@ -20,21 +25,10 @@ use crate::wire::packet::{ConnectionFeatures, Packet, Protocol, Sizes, SyncParam
 impl Resource {
     pub(in crate::replica) fn own_features(&self, peer: PeerIndex) -> ConnectionFeatures {
         let own = handshake::own_features(&self.peers[peer].settings, self.lease.gate().is_managed());
-        let rules =
-            if self.is_multi_copy() { Features::MULTI_COPY.with(Features::LOG_EXTENTS) } else { Features::NONE };
+        let rules = self.rules.features();
         let rules = if self.out.automatic.size { rules.with(Features::ZEROED_GROWTH) } else { rules };
         let rules = if self.checks_progress() { rules.with(Features::PROGRESS) } else { rules };
         ConnectionFeatures { features: own.features.with(rules), ..own }
-    }
-
-    pub(in crate::replica) fn own_protocol(&self, peer: PeerIndex) -> Protocol {
-        let state = &self.peers[peer];
-        handshake::own_protocol(
-            &state.settings,
-            &state.digests,
-            state.split_brain.discards_my_data(),
-            self.own_resolution_field(peer),
-        )
     }
 
     /// Handles a data stream packet that arrives before the link is up.
@@ -57,10 +51,7 @@ impl Resource {
                         .link_mut()
                         .expect("a packet came from it")
                         .accept_cluster_handshake(theirs.incarnation);
-                    self.settle_kept_writes(peer);
-                    if self.is_multi_copy() {
-                        self.on_copy_link_up(peer);
-                    }
+                    self.on_member_link_up(peer);
                 }
             }
             Err(failure) => self.fail_link(peer, failure),
@@ -73,12 +64,12 @@ impl Resource {
         if self.park_if_on_probation(peer) {
             return;
         }
-        if self.is_multi_copy() && !self.has_multi_copy_link(peer) {
+        if !self.rules.are_supported_by(&self.peers[peer]) {
             let reason = "the peer runs kernel DRBD, an older shimai, or a configuration with two hosts; upgrade it, and give all \
                  nodes the same configuration";
             return self.disconnect_and_retry(peer, reason);
         }
-        if !self.has_feature(peer, Features::WSAME) && self.begin_due_generations(peer) {
+        if !self.peers[peer].has_feature(Features::WSAME) && self.begin_due_generations(peer) {
             let reason = "a peer of this version can follow a frozen Primary only under a new generation";
             return self.lose_connection(
                 peer,
@@ -86,20 +77,28 @@ impl Resource {
                 DisconnectCause::ProtocolVersion.with(reason),
             );
         }
-        let own = self.own_protocol(peer);
+        let own = self.peers[peer].own_protocol();
         self.peers[peer].link_mut().expect("a packet came from it").send_options(&mut self.out, own);
-        self.send_cluster_handshake(peer);
+        self.peers[peer].send_cluster_handshake(&mut self.out, &self.lease, peer);
         if let Some(offset) = self.connection.begin_nbd_port_exchange()
-            && self.has_extension(peer)
+            && self.peers[peer].has_extension()
             && !self.volumes.is_empty()
         {
-            self.send_extension(VolumeIndex::FIRST, peer, &Extension::NbdPortOffset(offset));
+            self.peers[peer].send_extension(
+                &mut self.out,
+                &self.volumes[VolumeIndex::FIRST],
+                &Extension::NbdPortOffset(offset),
+            );
         }
-        if self.is_multi_copy() {
+        if !self.rules.compare_generations() {
             return;
         }
         if Mutant::CopyMessageInPair.active() {
-            self.send_status(VolumeIndex::FIRST, peer);
+            self.peers[peer].send_extension(
+                &mut self.out,
+                &self.volumes[VolumeIndex::FIRST],
+                &Extension::Copy(CopyMessage::Accepted),
+            );
         }
         // For all volumes first: the comparison of one may end the connection before the next is read.
         self.volumes.indices().skip(1).for_each(|volume| self.send_record_for_comparison(volume, peer));
@@ -119,54 +118,30 @@ impl Resource {
         if self.on_resolution_field(peer, &theirs) {
             return;
         }
-        let own = self.own_protocol(peer);
+        let own = self.peers[peer].own_protocol();
         if let Err(failure) = self.peers[peer].link_mut().expect("a packet came from it").accept_options(&own, theirs) {
             return self.fail_link(peer, failure);
         }
         // The peer now reports its own state, so the result of a running `fence-peer` no longer applies.
         self.peers[peer].changes.fence = None;
-        if !self.has_feature(peer, Features::GRANTS) {
+        if !self.peers[peer].has_feature(Features::GRANTS) {
             self.on_cluster_handshake(peer, None);
         }
-    }
-
-    pub(super) fn on_nbd_port_offset(&mut self, peer: PeerIndex, offset: u32) {
-        self.connection.on_peer_nbd_port(peer, offset);
-        if let Some(Explanation { fact, .. }) = self.nbd_port_mismatch() {
-            self.log(LogLevel::Error, fact);
-        }
-    }
-
-    /// The warning if the nodes serve this resource on different ports.
-    pub(in crate::replica) fn nbd_port_mismatch(&self) -> Option<Explanation> {
-        self.connection.nbd_port_mismatch(|peer| &self.peers[peer].settings.name)
     }
 }
 
 /// Exchanging device sizes with the peer.
 impl Resource {
-    fn local_sizes(&self, volume: VolumeIndex, peer: PeerIndex) -> LocalSizes {
-        let state = &self.volumes[volume];
-        LocalSizes {
-            capacity: state.disk.as_ref().filter(|_| state.has_disk()).map(Disk::capacity),
-            user: state.backing.size_limit(),
-            device: state.device_sectors,
-            requested_shrink: state.backing.unanswered_shrink(),
-            disk_state: state.disk_state,
-            grows_by_command: self.has_feature(peer, Features::ZEROED_GROWTH),
-            version: self.version(peer),
-        }
-    }
-
     /// Sends P_SIZES. A `c_size` of 0 asks the peer for its own.
     pub(super) fn send_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, c_size: Option<u64>, flags: u16) {
-        let (local, has_limits) = (self.local_sizes(volume, peer), self.has_feature(peer, Features::WSAME));
+        let (local, has_limits) =
+            (self.peers[peer].local_sizes(&self.volumes[volume]), self.peers[peer].has_feature(Features::WSAME));
         let sizes = self.peers[peer].volumes[volume].connection.announce_sizes(local, has_limits, c_size, flags);
         self.send(peer, Stream::Data, volume, &Packet::Sizes(sizes));
     }
 
-    pub(super) fn on_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &Sizes) {
-        if self.is_unknown_to_peer(volume, peer) {
+    pub(in crate::replica) fn on_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &Sizes) {
+        if self.peers[peer].is_unknown_to_peer(self.out.now, volume) {
             // The role and disk state may have changed since they were sent.
             return self.lose_connection(
                 peer,
@@ -174,8 +149,10 @@ impl Resource {
                 "the peer announced a volume after the handshake",
             );
         }
-        let (local, is_connected) =
-            (self.local_sizes(volume, peer), self.view(volume, peer).conn >= ConnectionState::Connected);
+        let (local, is_connected) = (
+            self.peers[peer].local_sizes(&self.volumes[volume]),
+            self.view(volume, peer).conn >= ConnectionState::Connected,
+        );
         match self.peers[peer].volumes[volume].connection.on_sizes(&mut self.out, local, is_connected, theirs) {
             sizes::Outcome::Continue => {}
             sizes::Outcome::Diskless { sectors, must_reply } => {
@@ -186,7 +163,7 @@ impl Resource {
             }
             sizes::Outcome::Resize => self.on_new_sizes(volume, peer, theirs),
             sizes::Outcome::PeerTooSmall(reason) => {
-                self.note_mismatch_with_peer(volume);
+                self.volumes[volume].note_mismatch_with_peer();
                 self.stand_alone(peer, DisconnectCause::PeerTooSmall.with(reason));
             }
             sizes::Outcome::Agreed { sectors, .. }
@@ -226,8 +203,9 @@ impl Resource {
         self.send(peer, Stream::Data, volume, &Packet::SyncParam(own));
     }
 
-    pub(super) fn on_sync_parameters(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &SyncParam) {
-        let (version, is_connected) = (self.version(peer), self.view(volume, peer).conn >= ConnectionState::Connected);
+    pub(in crate::replica) fn on_sync_parameters(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &SyncParam) {
+        let (version, is_connected) =
+            (self.peers[peer].version(), self.view(volume, peer).conn >= ConnectionState::Connected);
         let (out, state) = (&mut self.out, &mut self.peers[peer]);
         let options = (&mut state.settings, &mut state.digests);
         if let Err(failure) = sync_parameters::on_peer_algorithms(out, options, theirs, version, is_connected) {
@@ -235,29 +213,79 @@ impl Resource {
         }
         let (settings, name) = (&self.volumes[volume].settings, &state.settings.name);
         if let Some(rate) = state.volumes[volume].connection.on_peer_rate(out, settings, name, theirs, version) {
-            self.set_sync_rate(volume, peer, rate);
+            self.peers[peer].volumes[volume].set_sync_rate(rate);
         }
     }
 
     /// Applies the locally changed resync rate settings, replacing the peer's, and sends them to the peer.
     pub(in crate::replica) fn apply_local_sync_rate(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
-            if self.is_multi_copy() {
-                self.set_sync_rate(volume, peer, self.session_rate(volume, peer));
+            if !self.rules.negotiate_changes() {
+                self.peers[peer].volumes[volume].set_sync_rate(self.rules.resync_rate(
+                    volume,
+                    peer,
+                    &self.volumes[volume],
+                ));
                 continue;
             }
             self.peers[peer].volumes[volume].connection.forget_peer_rate();
-            self.set_sync_rate(volume, peer, self.volumes[volume].settings.resync);
+            self.peers[peer].volumes[volume].set_sync_rate(self.volumes[volume].settings.resync);
             if self.view(volume, peer).conn >= ConnectionState::Connected {
                 self.send_sync_parameters(volume, peer);
             }
         }
     }
+}
 
+impl PeerVolume {
     /// Applies rate settings to a running resync or verify.
-    fn set_sync_rate(&mut self, volume: VolumeIndex, peer: PeerIndex, rate: ResyncSettings) {
-        let state = &mut self.peers[peer].volumes[volume];
-        state.resync.set_rate(rate);
-        state.verify.set_rate(rate);
+    fn set_sync_rate(&mut self, rate: ResyncSettings) {
+        self.resync.set_rate(rate);
+        self.verify.set_rate(rate);
+    }
+}
+
+impl Peers {
+    /// The warning if the nodes serve this resource on different ports.
+    pub(in crate::replica) fn nbd_port_mismatch(&self, connection: &SharedConnectionState) -> Option<Explanation> {
+        connection.nbd_port_mismatch(|peer| &self[peer].settings.name)
+    }
+}
+
+impl SharedConnectionState {
+    pub(in crate::replica) fn on_nbd_port_offset(
+        &mut self,
+        out: &mut Output,
+        peers: &Peers,
+        peer: PeerIndex,
+        offset: u32,
+    ) {
+        self.on_peer_nbd_port(peer, offset);
+        if let Some(Explanation { fact, .. }) = peers.nbd_port_mismatch(self) {
+            out.log(LogLevel::Error, fact);
+        }
+    }
+}
+
+impl Peer {
+    pub(in crate::replica) fn own_protocol(&self) -> Protocol {
+        handshake::own_protocol(
+            &self.settings,
+            &self.digests,
+            self.split_brain.discards_my_data(),
+            self.own_resolution_field(),
+        )
+    }
+
+    fn local_sizes(&self, volume: &Volume) -> LocalSizes {
+        LocalSizes {
+            capacity: volume.disk.as_ref().filter(|_| volume.has_disk()).map(Disk::capacity),
+            user: volume.backing.size_limit(),
+            device: volume.device_sectors,
+            requested_shrink: volume.backing.unanswered_shrink(),
+            disk_state: volume.disk_state,
+            grows_by_command: self.has_feature(Features::ZEROED_GROWTH),
+            version: self.version(),
+        }
     }
 }

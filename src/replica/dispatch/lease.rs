@@ -7,6 +7,9 @@ use crate::replica::index::PeerIndex;
 use crate::replica::lease::cluster_handshake::Expectation;
 use crate::replica::lease::in_sync_set::Roles;
 use crate::replica::lease::reply_gate::Grant;
+use crate::replica::lease::state::LeaseState;
+use crate::replica::output::Output;
+use crate::replica::peer::{Peer, Peers};
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::Packet;
 
@@ -14,7 +17,7 @@ impl Resource {
     /// Applies a new grant or lease from the cluster manager, and releases the replies that it allows.
     pub(in crate::replica) fn on_grant(&mut self, grant: Option<Grant>) {
         let before = self.lease.replace_grant(grant);
-        if self.is_multi_copy() {
+        if self.rules.follow_view() {
             // The in-sync set arrives in the view.
             self.out.needs_another_pass = true;
             return self.lease.release_replies(&mut self.out, self.role);
@@ -29,30 +32,13 @@ impl Resource {
                 self.on_peer_left_in_sync_set(peer);
             }
         }
-        let is_behind = self.role == Role::Primary && !self.are_disks_up_to_date();
+        let is_behind = self.role == Role::Primary && !self.volumes.are_disks_up_to_date();
         self.lease.update_own_loss(&mut self.out, before, is_behind);
         self.lease.release_replies(&mut self.out, self.role);
         if self.lease.gate().is_open(self.out.now) {
             self.volumes.indices().for_each(|volume| self.release_frozen(volume));
         }
         self.out.needs_another_pass = true;
-    }
-
-    /// Stores the manager's new data for the cluster handshake, and resends this node's part if it changed.
-    pub(in crate::replica) fn on_expectations(&mut self, expected: Vec<Expectation>) {
-        for peer in self.lease.replace_expectations(expected) {
-            if self.peers[peer].link().is_some_and(|link| link.is_authenticated()) {
-                self.send_cluster_handshake(peer);
-            }
-        }
-        self.out.needs_another_pass = true;
-    }
-
-    /// Sends this node's cluster handshake, if the peer supports grants.
-    pub(super) fn send_cluster_handshake(&mut self, peer: PeerIndex) {
-        if let Some(own) = self.lease.own_handshake(peer).filter(|_| self.has_feature(peer, Features::GRANTS)) {
-            self.send_connection(peer, Stream::Data, &Packet::Introduction(own.clone()));
-        }
     }
 
     /// Checks the peer's cluster handshake (`None` if it sends none), and disconnects if it is refused. Returns true if
@@ -65,5 +51,31 @@ impl Resource {
     /// True if only the Secondary's replica is in the in-sync set while the other node is Primary.
     pub(in crate::replica) fn is_only_secondary_in_sync(&self, peer: PeerIndex) -> bool {
         self.lease.is_only_secondary_in_sync(peer, Roles { own: self.role, peer: self.peers[peer].role })
+    }
+}
+
+impl Peer {
+    /// Sends this node's cluster handshake, if the peer supports grants.
+    pub(super) fn send_cluster_handshake(&mut self, out: &mut Output, lease: &LeaseState, peer: PeerIndex) {
+        if let Some(own) = lease.own_handshake(peer).filter(|_| self.has_feature(Features::GRANTS)) {
+            self.send_connection(out, Stream::Data, &Packet::Introduction(own.clone()));
+        }
+    }
+}
+
+impl Peers {
+    /// Stores the manager's new data for the cluster handshake, and resends this node's part if it changed.
+    pub(in crate::replica) fn on_expectations(
+        &mut self,
+        out: &mut Output,
+        lease: &mut LeaseState,
+        expected: Vec<Expectation>,
+    ) {
+        for peer in lease.replace_expectations(expected) {
+            if self[peer].link().is_some_and(|link| link.is_authenticated()) {
+                self[peer].send_cluster_handshake(out, lease, peer);
+            }
+        }
+        out.needs_another_pass = true;
     }
 }

@@ -5,18 +5,20 @@ use std::time::Duration;
 use crate::model::copies::CopyFault;
 use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, Role};
+use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::action::{Area, Closing, DiskOperation, LogLevel};
 use crate::replica::connection::RECONNECT_PAUSE;
 use crate::replica::connection::reason::DisconnectReason;
+use crate::replica::connection::state::SharedConnectionState;
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::{Pending, Ticketed};
 use crate::replica::event::{DiskError, Event};
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::Peers;
 use crate::replica::progress::meter::{Class, Operation};
 use crate::replica::progress::monitor::{Monitor, STALL_SUSPECT, Sample};
 use crate::replica::volume::Volume;
-use crate::wire::packet::ReplicationProtocol;
 use crate::wire::progress::{DiskTimes, ProgressMessage};
 
 /// The position of the local disks among the monitor's copies. The peers follow.
@@ -38,17 +40,6 @@ impl Resource {
             Event::Timer | Event::Sent { .. } => false,
             Event::Permitted(_) => self.lease.gate().is_lapsed(self.out.now) || self.lease.gate().is_frozen(),
             _ => true,
-        }
-    }
-
-    /// Makes sure that a tick follows an event that may have started work.
-    #[inline]
-    pub(in crate::replica) fn wake_progress(&mut self) {
-        // A peer that has negotiated reports expects them, even if the local options have changed since.
-        if self.connection.progress.next_tick.is_none()
-            && self.peers.iter().any(|peer| peer.connection.has_progress_checks())
-        {
-            self.connection.progress.wake(self.out.now);
         }
     }
 
@@ -83,15 +74,15 @@ impl Resource {
         self.connection.progress.meter.times(self.out.now, sectors, in_flight)
     }
 
-    pub(super) fn on_progress_message(&mut self, peer: PeerIndex, message: ProgressMessage) {
+    pub(in crate::replica) fn on_progress_message(&mut self, peer: PeerIndex, message: ProgressMessage) {
         let Some(link) = self.peers[peer].connection.any_link_mut() else { return };
         link.on_progress(self.out.now, message);
         match message {
             ProgressMessage::Probe => self.probe_own_disks(),
             ProgressMessage::Probed(time) => {
-                let reference = self.longest_probe();
+                let reference = self.connection.longest_probe(self.out.now, &self.peers);
                 self.peers[peer].connection.probation.on_probed(time, reference);
-                self.note_copy_change();
+                self.rules.note_change(&mut self.out);
             }
             ProgressMessage::Report(_) | ProgressMessage::Park(_) => {}
         }
@@ -112,13 +103,6 @@ impl Resource {
                 link.probe(&mut self.out);
             }
         }
-    }
-
-    /// The longest time that a copy in service has just taken for a probe, or is taking on this node.
-    fn longest_probe(&self) -> Duration {
-        let (now, own) = (self.out.now, self.connection.progress.probes);
-        let others = self.peers.iter().filter_map(|peer| peer.link()?.probes().result(now));
-        others.chain(own.result(now)).chain(own.running_for(now)).max().unwrap_or_default()
     }
 
     /// Rewrites each superblock and flushes each data area, unless a probe is running.
@@ -163,7 +147,7 @@ impl Resource {
         }
         let time = has_disks.then_some(time);
         progress.probes.end(self.out.now, time);
-        self.note_copy_change();
+        self.rules.note_change(&mut self.out);
         for link in self.peers.iter_mut().filter_map(|peer| peer.connection.any_link_mut()) {
             link.reply_to_probe(&mut self.out, time);
         }
@@ -172,11 +156,6 @@ impl Resource {
 
 /// Judging.
 impl Resource {
-    /// The verdict on this Primary's own disks. There is one only if the other copies can serve without them.
-    pub(in crate::replica) fn own_disk_fault(&self) -> Option<CopyFault> {
-        self.connection.progress.own_fault
-    }
-
     pub(in crate::replica) fn on_progress_timer(&mut self) {
         let now = self.out.now;
         self.connection.progress.own_fault = None;
@@ -192,12 +171,12 @@ impl Resource {
             self.send_reports();
         }
         self.peers.indices().for_each(|peer| self.settle_probation(peer));
-        if self.is_asked_for_reach() {
+        if self.rules.is_asked_for_reach(self.role) {
             self.probe_copies();
-            self.wake_progress();
+            self.connection.wake_progress(self.out.now, &self.peers);
         }
         if self.pending.iter().any(|(_, ticketed)| !ticketed.is_abandoned()) {
-            self.wake_progress();
+            self.connection.wake_progress(self.out.now, &self.peers);
         }
     }
 
@@ -226,9 +205,9 @@ impl Resource {
         let samples: Vec<_> =
             [own].into_iter().chain(self.peers.indices().map(|peer| self.sample_peer(peer))).collect();
         if samples.iter().flatten().filter_map(|sample| sample.link).any(|link| link.receives[0].is_some()) {
-            self.wake_progress();
+            self.connection.wake_progress(self.out.now, &self.peers);
         }
-        let minimum = self.minimum_copies();
+        let minimum = self.rules.minimum_copies();
         self.connection.progress.monitor.observe(now, &samples, minimum);
         if self.connection.progress.monitor.wants_probes() {
             self.probe_copies();
@@ -254,7 +233,7 @@ impl Resource {
     fn fault_of(&self, peer: PeerIndex) -> Option<CopyFault> {
         let (fault, automatic) = (self.connection.progress.monitor.fault(OWN + 1 + peer.0)?, self.out.automatic);
         let is_automatic = if fault == CopyFault::LinkSilent { automatic.ping } else { automatic.request_timeout };
-        let can_continue = self.is_multi_copy() || self.is_own_copy_in_sync();
+        let can_continue = self.rules.follow_view() || self.is_own_copy_in_sync();
         (is_automatic && can_continue && self.peers[peer].link().is_some()).then_some(fault)
     }
 
@@ -272,34 +251,39 @@ impl Resource {
 
 /// The copies, under either set of rules.
 impl Resource {
-    /// True if the peer is connected, and writes on this node would wait for its disk.
-    fn is_synchronous_copy(&self, peer: PeerIndex) -> bool {
-        let state = &self.peers[peer];
-        let is_synchronous = match self.is_multi_copy() {
-            true => self.is_awaited_copy(peer),
-            false => state.settings.protocol == ReplicationProtocol::C && state.role == Role::Secondary,
-        };
-        is_synchronous && state.link().is_some_and(|link| link.is_up())
-    }
-
     fn is_own_copy_in_sync(&self) -> bool {
-        self.are_disks_up_to_date()
-            && (self.is_multi_copy() || self.lease.gate().counts_own() && !self.lease.is_own_loss_reported())
-    }
-
-    fn is_peer_in_sync(&self, peer: PeerIndex) -> bool {
-        if self.is_multi_copy() {
-            return self.is_synchronized_member(peer);
-        }
-        self.lease.gate().counts(peer)
-            && !self.lease.is_peer_loss_reported(peer)
-            && self.volumes.indices().all(|volume| self.is_peer_up_to_date(volume, peer))
+        self.volumes.are_disks_up_to_date()
+            && (self.rules.follow_view() || self.lease.gate().counts_own() && !self.lease.is_own_loss_reported())
     }
 
     /// True if the in-sync copies that make progress do not reach the minimum.
     pub(super) fn needs_more_copies(&self) -> bool {
         let monitor = &self.connection.progress.monitor;
         let works = |peer: &PeerIndex| self.is_peer_in_sync(*peer) && !monitor.is_stalled(OWN + 1 + peer.0);
-        usize::from(self.is_own_copy_in_sync()) + self.peers.indices().filter(works).count() < self.minimum_copies()
+        usize::from(self.is_own_copy_in_sync()) + self.peers.indices().filter(works).count()
+            < self.rules.minimum_copies()
+    }
+}
+
+impl SharedConnectionState {
+    /// Makes sure that a tick follows an event that may have started work.
+    #[inline]
+    pub(in crate::replica) fn wake_progress(&mut self, now: Instant, peers: &Peers) {
+        // A peer that has negotiated reports expects them, even if the local options have changed since.
+        if self.progress.next_tick.is_none() && peers.iter().any(|peer| peer.connection.has_progress_checks()) {
+            self.progress.wake(now);
+        }
+    }
+
+    /// The longest time that a copy in service has just taken for a probe, or is taking on this node.
+    fn longest_probe(&self, now: Instant, peers: &Peers) -> Duration {
+        let own = self.progress.probes;
+        let others = peers.iter().filter_map(|peer| peer.link()?.probes().result(now));
+        others.chain(own.result(now)).chain(own.running_for(now)).max().unwrap_or_default()
+    }
+
+    /// The verdict on this Primary's own disks. There is one only if the other copies can serve without them.
+    pub(in crate::replica) fn own_disk_fault(&self) -> Option<CopyFault> {
+        self.progress.own_fault
     }
 }

@@ -12,6 +12,7 @@ use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex};
+use crate::replica::peer::Peer;
 use crate::replica::receiver::PeerReadKey;
 use crate::replica::receiver::context::{Context, Outcome, SubmitContext};
 use crate::replica::receiver::epochs::Step;
@@ -20,6 +21,7 @@ use crate::replica::receiver::peer_write::WriteHeader;
 use crate::replica::receiver::read_queue::{QueuedRead, ThrottleContext};
 use crate::replica::receiver::state::{PeerVolumeReceiver, ReceiverState};
 use crate::replica::request::activity::token_of_peer_write;
+use crate::replica::volume::Volume;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{BarrierId, Data, Packet, Pattern, Trim};
 
@@ -32,7 +34,7 @@ impl Resource {
         peer: PeerIndex,
         call: impl FnOnce(&mut ReceiverState, &mut Context<'_>) -> T,
     ) -> T {
-        let (must_throttle, version) = (self.must_throttle(peer), self.version(peer));
+        let (must_throttle, version) = (self.must_throttle(peer), self.peers[peer].version());
         let socket = self.peers[peer].link().map(|link| link.data_socket());
         let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
         let remote = self.peers[peer].parts(volume, local.disk.settings.number, must_throttle);
@@ -59,7 +61,7 @@ impl Resource {
         step: impl FnOnce(&mut ReceiverState, &mut SubmitContext<'_>, PeerWriteKey) -> Outcome,
     ) {
         let WriteHeader { volume, peer, range, .. } = self.receiver.write(key).header();
-        let is_beyond_durable_end = self.is_beyond_durable_end(volume, range);
+        let is_beyond_durable_end = self.volumes[volume].is_beyond_durable_end(range);
         let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
         let mut context = SubmitContext {
             out: &mut self.out,
@@ -73,7 +75,7 @@ impl Resource {
             Outcome::Continue => {}
             Outcome::Blocked => self.overtake_local_writes(key),
             Outcome::NeedsExtents => {
-                if self.pin_extents(volume, token_of_peer_write(key), range) {
+                if self.volumes[volume].pin_extents(token_of_peer_write(key), range) {
                     self.start_pinned_peer_write(key);
                 }
             }
@@ -93,7 +95,8 @@ impl Resource {
         call: impl FnOnce(&mut PeerVolumeReceiver, &mut ThrottleContext<'_>) -> T,
     ) -> T {
         let (now, view, left) = (self.out.now, self.view(volume, peer), self.bits_left(volume, peer));
-        let (settings, at) = (&self.session_rate(volume, peer), &mut self.peers[peer].volumes[volume]);
+        let (settings, at) =
+            (&self.rules.resync_rate(volume, peer, &self.volumes[volume]), &mut self.peers[peer].volumes[volume]);
         let is_automatic = self.out.automatic.resync_rate;
         let mut context =
             ThrottleContext { now, view, is_automatic, left, settings, resync: &at.resync, counters: &mut at.counters };
@@ -104,16 +107,16 @@ impl Resource {
 /// Writes received from the peer.
 impl Resource {
     pub(in crate::replica) fn on_data(&mut self, volume: VolumeIndex, peer: PeerIndex, data: Data) {
-        let is_intact = self.is_digest_valid(peer, &data.digest, &data.payload);
+        let is_intact = self.peers[peer].is_digest_valid(&data.digest, &data.payload);
         self.receive_write(volume, peer, IncomingWrite::from_data(data, is_intact));
     }
 
-    pub(super) fn on_zeroes(&mut self, volume: VolumeIndex, peer: PeerIndex, zeroes: &Trim, is_trim: bool) {
+    pub(in crate::replica) fn on_zeroes(&mut self, volume: VolumeIndex, peer: PeerIndex, zeroes: &Trim, is_trim: bool) {
         self.receive_write(volume, peer, IncomingWrite::from_zeroes(zeroes, is_trim));
     }
 
-    pub(super) fn on_write_same(&mut self, volume: VolumeIndex, peer: PeerIndex, pattern: &Pattern) {
-        let is_intact = self.is_digest_valid(peer, &pattern.digest, &pattern.block);
+    pub(in crate::replica) fn on_write_same(&mut self, volume: VolumeIndex, peer: PeerIndex, pattern: &Pattern) {
+        let is_intact = self.peers[peer].is_digest_valid(&pattern.digest, &pattern.block);
         let incoming = IncomingWrite::from_pattern(pattern, is_intact, self.volumes[volume].device_sectors);
         self.receive_write(volume, peer, incoming);
     }
@@ -125,14 +128,15 @@ impl Resource {
         incoming: Result<IncomingWrite, DisconnectReason>,
     ) {
         let (view, capacity) = (self.view(volume, peer), self.volumes[volume].device_sectors);
-        let incoming =
-            match incoming.and_then(|it| it.validate(capacity, view, &self.peers[peer].settings, self.version(peer))) {
-                Ok(incoming) => incoming.ordered_unless(self.has_feature(peer, Features::UNORDERED_WRITES)),
-                Err(reason) => return self.lose_connection(peer, ConnectionState::ProtocolError, reason),
-            };
+        let incoming = match incoming
+            .and_then(|it| it.validate(capacity, view, &self.peers[peer].settings, self.peers[peer].version()))
+        {
+            Ok(incoming) => incoming.ordered_unless(self.peers[peer].has_feature(Features::UNORDERED_WRITES)),
+            Err(reason) => return self.lose_connection(peer, ConnectionState::ProtocolError, reason),
+        };
         let range = incoming.range();
         self.resync.count_request(false);
-        let pending = self.is_multi_copy().then(|| self.add_received_write(volume, range));
+        let pending = self.note_received_write(volume, range);
         let for_diskless = pending.is_none() && view.pdsk < DiskState::Inconsistent && self.volumes[volume].has_disk();
         if for_diskless {
             self.mark_out_of_sync(volume, range);
@@ -142,7 +146,8 @@ impl Resource {
         let key =
             self.receiver.accept_write(&mut from.receiver, &mut from.volumes[volume].receiver, header, incoming, view);
         self.with_receiver(volume, peer, |receiver, context| receiver.on_write_received(context, key));
-        match self.conflicting_local_write(volume, peer, range) {
+        match self.requests.conflicting_local_write(&self.lease, &self.volumes[volume], &self.peers[peer], peer, range)
+        {
             Some(own) => self.begin_write_conflict(key, own),
             None => self.advance_peer_write(key, ReceiverState::lock_range),
         }
@@ -163,9 +168,9 @@ impl Resource {
     pub(in crate::replica) fn finish_peer_write(&mut self, key: PeerWriteKey, result: Result<(), DiskError>) {
         let WriteHeader { volume, peer, range, pending, .. } = self.receiver.write(key).header();
         let write = self.receiver.remove_write(&mut self.peers[peer].receiver, key);
-        let pin = pending.map_or(write.pin(), |number| self.on_received_write_done(volume, number, write.pin()));
+        let pin = pending.map_or(write.pin(), |number| self.rules.on_received_write_done(volume, number, write.pin()));
         if let Some(incarnation) = pin {
-            self.unpin_extents(volume, incarnation, range);
+            self.volumes[volume].unpin_extents(incarnation, range);
         }
         if result.is_err() {
             self.update_throttle(peer);
@@ -194,20 +199,10 @@ impl Resource {
         let steps = self.peers[peer].receiver.on_end_of_stream();
         self.perform_epoch_steps(peer, steps);
     }
-
-    /// True if every write received from this peer has been written.
-    pub(in crate::replica) fn is_drained(&self, peer: PeerIndex) -> bool {
-        self.peers[peer].receiver.epochs().is_idle() && !self.receiver.has_writes_from(peer)
-    }
 }
 
 /// The gate that holds back the peer's writes.
 impl Resource {
-    pub(in crate::replica) fn gate_holds_peer_writes(&self, volume: VolumeIndex) -> bool {
-        let state = &self.volumes[volume];
-        state.receiver.is_gate_closed(state.disk.as_ref().filter(|_| state.has_disk()))
-    }
-
     /// Holds back the source's writes until the superblock has the resync UUID, which is still to arrive.
     pub(in crate::replica) fn hold_peer_writes(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.volumes[volume].receiver.await_uuid();
@@ -217,7 +212,7 @@ impl Resource {
 
     /// Resumes peer writes that waited for a superblock, if it is durable or no longer needed.
     pub(in crate::replica) fn open_peer_write_gate(&mut self, volume: VolumeIndex) {
-        if !self.gate_holds_peer_writes(volume) {
+        if !self.volumes[volume].gate_holds_peer_writes() {
             for key in self.volumes[volume].receiver.open_gate() {
                 self.advance_peer_write(key, ReceiverState::on_gate_opened);
             }
@@ -245,7 +240,11 @@ impl Resource {
                 Step::Start(key) => self.advance_peer_write(key, ReceiverState::on_epoch_started),
                 Step::Flush => self.flush_epoch(peer),
                 Step::Acknowledge(barrier, writes) => {
-                    self.send_connection(peer, Stream::Meta, &Packet::BarrierAck { barrier, writes });
+                    self.peers[peer].send_connection(
+                        &mut self.out,
+                        Stream::Meta,
+                        &Packet::BarrierAck { barrier, writes },
+                    );
                 }
             }
         }
@@ -286,7 +285,7 @@ impl Resource {
 
 /// Reads requested by the peer.
 impl Resource {
-    pub(super) fn queue_peer_read(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
+    pub(in crate::replica) fn queue_peer_read(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
         self.peers[peer].receiver.queue_read(volume, read);
         self.start_queued_reads(peer);
         self.update_throttle(peer);
@@ -296,24 +295,20 @@ impl Resource {
     pub(in crate::replica) fn start_queued_reads(&mut self, peer: PeerIndex) {
         for volume in self.volumes.indices() {
             while self.peers[peer].volumes[volume].receiver.throttled_reads() > 0
-                && self.may_serve(peer)
+                && self.peers[peer].may_serve()
                 && let Some(read) = self.with_resync_throttle(volume, peer, PeerVolumeReceiver::release_throttled)
             {
                 self.serve_read(volume, peer, read);
             }
         }
         while self.peers[peer].receiver.queued_reads() > 0
-            && self.may_serve(peer)
+            && self.peers[peer].may_serve()
             && let Some((volume, read)) = self.peers[peer].receiver.pop_read()
         {
             if let Some(read) = self.with_resync_throttle(volume, peer, |it, context| it.pass_throttle(context, read)) {
                 self.serve_read(volume, peer, read);
             }
         }
-    }
-
-    fn may_serve(&self, peer: PeerIndex) -> bool {
-        self.peers[peer].link().is_some_and(|link| self.peers[peer].receiver.may_serve(link.reply_bytes()))
     }
 
     fn serve_read(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
@@ -345,11 +340,29 @@ impl Resource {
             self.on_data_error(volume, &error, Attempt::Read);
         }
     }
+}
+
+impl Peer {
+    fn may_serve(&self) -> bool {
+        self.link().is_some_and(|link| self.receiver.may_serve(link.reply_bytes()))
+    }
+}
+
+impl Volume {
+    pub(in crate::replica) fn gate_holds_peer_writes(&self) -> bool {
+        self.receiver.is_gate_closed(self.disk.as_ref().filter(|_| self.has_disk()))
+    }
+}
+
+impl ReceiverState {
+    /// True if every write received from this peer has been written.
+    pub(in crate::replica) fn is_drained(&self, remote: &Peer, peer: PeerIndex) -> bool {
+        remote.receiver.epochs().is_idle() && !self.has_writes_from(peer)
+    }
 
     /// The number of the peer's reads on this connection that are queued or running, except running resync and verify reads.
-    pub(in crate::replica) fn peer_reads(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
-        let from = &self.peers[peer];
-        let queued = from.receiver.queued_reads_on(volume) + from.volumes[volume].receiver.throttled_reads();
-        self.receiver.read_count(volume, peer, from.link().map(|link| link.data_socket())) + queued as u64
+    pub(in crate::replica) fn peer_reads(&self, remote: &Peer, volume: VolumeIndex, peer: PeerIndex) -> u64 {
+        let queued = remote.receiver.queued_reads_on(volume) + remote.volumes[volume].receiver.throttled_reads();
+        self.read_count(volume, peer, remote.link().map(|link| link.data_socket())) + queued as u64
     }
 }

@@ -10,32 +10,35 @@ use crate::replica::Resource;
 use crate::replica::disk::error::Attempt;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::Peer;
 use crate::replica::resync::context::{Context, Facts, Outcome};
 use crate::replica::resync::{self, EmptyReply, SourceReadKey, Syncer, TargetWriteKey};
 use crate::replica::state::View;
+use crate::replica::volume::Volume;
 use crate::wire::framing::Features;
 use crate::wire::packet::{BlockAck, Packet, ReadReply};
 
 /// The context and the outcomes.
 impl Resource {
     fn resync_facts(&self, volume: VolumeIndex, peer: PeerIndex) -> Facts {
-        let tuples = [self.own_tuple(volume, peer), self.peer_tuple(volume, peer)];
+        let tuples = [self.own_tuple(volume, peer), self.peers[peer].volumes[volume].peer_tuple()];
         Facts {
             view: self.view(volume, peer),
-            version: self.version(peer),
-            peer_is_shimai: self.has_feature(peer, Features::WORDS),
-            has_thin_resync: self.has_feature(peer, Features::THIN_RESYNC),
-            has_lz4: self.has_feature(peer, Features::LZ4),
-            has_paced_resync: self.has_feature(peer, Features::PACED_RESYNC) && self.has_extension(peer),
+            version: self.peers[peer].version(),
+            peer_is_shimai: self.peers[peer].has_feature(Features::WORDS),
+            has_thin_resync: self.peers[peer].has_feature(Features::THIN_RESYNC),
+            has_lz4: self.peers[peer].has_feature(Features::LZ4),
+            has_paced_resync: self.peers[peer].has_feature(Features::PACED_RESYNC) && self.peers[peer].has_extension(),
             max_request_bytes: self.peers[peer].volumes[volume].connection.max_request_bytes(),
             acked_pings: self.peers[peer].link().map(|link| link.pings_acked()),
             has_crashed_primary: tuples.iter().flatten().any(|tuple| tuple.crashed_primary)
                 || self.resync.crashed_copies.contains(&volume),
             is_detaching: self.commands.detaches(volume),
-            slot_node: self.slot_node(volume, peer),
-            is_multi_copy: self.is_multi_copy(),
-            is_catch_up: self.is_catch_up(volume, peer),
-            reads_remotely: self.source_peer().is_some(),
+            slot_node: self.rules.slot_node(volume, peer, &self.peers[peer]),
+            may_compare_checksums: self.rules.compare_checksums(),
+            unlocks_when_sent: self.rules.unlock_resync_when_sent(),
+            is_catch_up: self.rules.is_catch_up(volume, peer),
+            reads_remotely: self.rules.source_peer().is_some(),
         }
     }
 
@@ -98,8 +101,7 @@ impl Resource {
             }
             Outcome::SourceFinished { is_clean } => self.finish_source(volume, peer, is_clean),
             Outcome::ReadRemotely(key, range) => self.read_for_resync(volume, key, range),
-            Outcome::TargetFinished if self.is_multi_copy() => self.on_copy_resynced(volume),
-            Outcome::TargetFinished => self.finish_target(volume, peer),
+            Outcome::TargetFinished => self.on_target_finished(volume, peer),
             Outcome::DiskFailed(error, attempt) => self.on_data_error(volume, &error, attempt),
             Outcome::ProtocolError(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, reason),
         }
@@ -139,24 +141,11 @@ impl Resource {
     pub(super) fn on_ping_ack_for_resync(&mut self, peer: PeerIndex) {
         for volume in self.volumes.indices() {
             let ping = self.peers[peer].volumes[volume].resync.source_start_ping();
-            if ping.is_some_and(|ping| self.is_ping_acked(peer, ping)) {
+            if ping.is_some_and(|ping| self.peers[peer].is_ping_acked(ping)) {
                 self.on_source_uuid_durable(volume, peer);
             }
             self.run_syncer(volume, peer, |syncer, context| syncer.on_ping_ack(context));
         }
-    }
-
-    /// The next run of blocks that are out of sync with `peer`, at or after block `from` and at most `most` sectors
-    /// long. See [`resync::next_range`].
-    pub(in crate::replica) fn next_range(
-        &self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        from: u64,
-        most: u64,
-    ) -> Option<SectorRange> {
-        let (state, node) = (&self.volumes[volume], self.peers[peer].settings.node_id);
-        resync::next_range(state.disk.as_ref()?, node, state.device_sectors, from, most)
     }
 }
 
@@ -172,7 +161,13 @@ impl Resource {
         self.run_syncer(volume, peer, |syncer, context| syncer.on_read(context, key, result));
     }
 
-    pub(super) fn on_resync_ack(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck, is_positive: bool) {
+    pub(in crate::replica) fn on_resync_ack(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        ack: &BlockAck,
+        is_positive: bool,
+    ) {
         self.run_syncer(volume, peer, |syncer, context| syncer.on_ack(context, ack, is_positive));
     }
 
@@ -235,12 +230,12 @@ impl Resource {
         }
     }
 
-    pub(super) fn on_resync_data(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
-        let is_intact = self.is_digest_valid(peer, &reply.digest, &reply.payload);
+    pub(in crate::replica) fn on_resync_data(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
+        let is_intact = self.peers[peer].is_digest_valid(&reply.digest, &reply.payload);
         self.run_syncer(volume, peer, |syncer, context| syncer.on_data(context, reply, is_intact));
     }
 
-    pub(super) fn on_resync_reply(
+    pub(in crate::replica) fn on_resync_reply(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -288,5 +283,14 @@ impl Resource {
 
     pub(in crate::replica) fn become_behind(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.with_syncer(volume, peer, |syncer, context| syncer.become_behind(context));
+    }
+}
+
+impl Volume {
+    /// The next run of blocks that are out of sync with `peer`, at or after block `from` and at most `most` sectors
+    /// long. See [`resync::next_range`].
+    pub(in crate::replica) fn next_range(&self, peer: &Peer, from: u64, most: u64) -> Option<SectorRange> {
+        let node = peer.settings.node_id;
+        resync::next_range(self.disk.as_ref()?, node, self.device_sectors, from, most)
     }
 }

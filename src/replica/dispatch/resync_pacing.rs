@@ -15,10 +15,15 @@ use crate::wire::packet::Packet;
 use crate::wire::resync_message::ResyncMessage;
 
 impl Resource {
-    pub(super) fn on_resync_message(&mut self, volume: VolumeIndex, peer: PeerIndex, message: ResyncMessage) {
+    pub(in crate::replica) fn on_resync_message(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        message: ResyncMessage,
+    ) {
         let read = |range: SectorRange, wanted: Wanted| QueuedRead::Resync { request: block_request(range), wanted };
         match message {
-            _ if !self.has_feature(peer, Features::PACED_RESYNC) => {
+            _ if !self.peers[peer].has_feature(Features::PACED_RESYNC) => {
                 self.refuse_packet(peer, &Packet::Ignored(EXTENSION));
             }
             ResyncMessage::Poll { size_class } => {

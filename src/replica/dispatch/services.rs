@@ -9,8 +9,11 @@ use crate::replica::action::DiskOperation;
 use crate::replica::disk::io::{LocalDisk, Pending};
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::output::Output;
+use crate::replica::peer::Peer;
 use crate::replica::range_locks::RangeLocks;
 use crate::replica::request::conflicts::Held;
+use crate::replica::volume::Volume;
 use crate::wire::auth::Hash;
 use crate::wire::extension::Extension;
 use crate::wire::framing::Stream;
@@ -23,29 +26,6 @@ impl Resource {
         let Some(link) = self.peers[peer].link_mut() else { return };
         link.send(&mut self.out, stream, number, packet);
         self.update_throttle(peer);
-    }
-
-    /// Queues a packet that belongs to the connection rather than to a volume.
-    pub(in crate::replica) fn send_connection(&mut self, peer: PeerIndex, stream: Stream, packet: &Packet) {
-        if let Some(link) = self.peers[peer].link_mut() {
-            link.send_connection(&mut self.out, stream, packet);
-        }
-    }
-
-    pub(in crate::replica) fn send_extension(&mut self, volume: VolumeIndex, peer: PeerIndex, message: &Extension) {
-        if let Some(link) = self.peers[peer].link_mut() {
-            link.send_extension(&mut self.out, self.volumes[volume].settings.number, message);
-        }
-    }
-
-    /// True if the payload matches the sender's data integrity digest, or has none.
-    pub(in crate::replica) fn is_digest_valid(&self, peer: PeerIndex, digest: &Bytes, payload: &Bytes) -> bool {
-        if digest.is_empty() {
-            return true;
-        }
-        let theirs = self.peers[peer].link().and_then(|link| link.peer_protocol());
-        let algorithm = theirs.and_then(|protocol| Hash::from_name(&protocol.integrity_alg));
-        algorithm.is_none_or(|algorithm| algorithm.digest(payload) == *digest)
     }
 
     #[inline]
@@ -64,7 +44,7 @@ impl Resource {
 
     /// The number of blocks out of sync with a peer.
     pub(in crate::replica) fn bits_left(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
-        self.volumes[volume].bits_left(self.slot_node(volume, peer))
+        self.volumes[volume].bits_left(self.rules.slot_node(volume, peer, &self.peers[peer]))
     }
 
     pub(in crate::replica) fn set_all_bits(&mut self, volume: VolumeIndex, peer: PeerIndex) {
@@ -116,7 +96,7 @@ impl Resource {
             Pending::Move(volume) => self.on_move_io(volume, result),
             Pending::CleanClose(volume) => self.on_metadata(volume, done, Self::on_log_emptied),
             Pending::BitmapPages(volume, pages) => {
-                self.on_metadata(volume, done, |resource, volume| resource.on_pages_written(volume, &pages));
+                self.on_metadata(volume, done, |resource, volume| resource.volumes[volume].on_pages_written(&pages));
             }
             Pending::LocalWrite(write) => self.on_local_write(write, done),
             Pending::LocalFlush(volume, flush) => self.on_local_flush(volume, flush, done),
@@ -168,13 +148,38 @@ impl Resource {
             | Pending::SnapshotFlush(volume, _) => *volume,
             Pending::UndoRead(read, _) => self.undo.undo_read_volume(*read),
             Pending::LocalWrite(write) => self.requests.writes[*write].volume,
-            Pending::LocalRead(key) => self.read_volume(*key),
+            Pending::LocalRead(key) => self.requests.read_volume(*key),
             Pending::PeerWrite(write) | Pending::ConflictFlush(write) => self.receiver.write(*write).header().volume,
             Pending::PeerRead(read) => self.receiver.read_owner(*read).0,
             Pending::SourceRead(read) => self.resync.source_read_owner(*read).0,
             Pending::TargetWrite(write) => self.resync.target_write_owner(*write).0,
-            Pending::Comparison(key) => self.verify.comparison_volume(*key),
-            Pending::Repair(key) => self.verify.run_volume(*key),
+            Pending::Comparison(key) => self.rules.pair().verify.comparison_volume(*key),
+            Pending::Repair(key) => self.rules.pair().verify.run_volume(*key),
         }
+    }
+}
+
+impl Peer {
+    /// Queues a packet that belongs to the connection rather than to a volume.
+    pub(in crate::replica) fn send_connection(&mut self, out: &mut Output, stream: Stream, packet: &Packet) {
+        if let Some(link) = self.link_mut() {
+            link.send_connection(out, stream, packet);
+        }
+    }
+
+    pub(in crate::replica) fn send_extension(&mut self, out: &mut Output, volume: &Volume, message: &Extension) {
+        if let Some(link) = self.link_mut() {
+            link.send_extension(out, volume.settings.number, message);
+        }
+    }
+
+    /// True if the payload matches the sender's data integrity digest, or has none.
+    pub(in crate::replica) fn is_digest_valid(&self, digest: &Bytes, payload: &Bytes) -> bool {
+        if digest.is_empty() {
+            return true;
+        }
+        let theirs = self.link().and_then(|link| link.peer_protocol());
+        let algorithm = theirs.and_then(|protocol| Hash::from_name(&protocol.integrity_alg));
+        algorithm.is_none_or(|algorithm| algorithm.digest(payload) == *digest)
     }
 }

@@ -12,6 +12,7 @@ use crate::replica::disk::io::Pending;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::Peer;
 use crate::replica::rules::pair::split_brain::divergence::own_divergence;
 use crate::replica::rules::pair::split_brain::listener;
 use crate::replica::rules::pair::split_brain::resolution::{Disconnect, peer_keeps_its_data};
@@ -86,7 +87,7 @@ impl Resource {
             peer,
             peer_name: self.peers[peer].settings.name.clone(),
             own: self.own_tuple(volume, peer).unwrap_or_default(),
-            peer_generation: self.peer_tuple(volume, peer).unwrap_or_default().current,
+            peer_generation: self.peers[peer].volumes[volume].peer_tuple().unwrap_or_default().current,
             sent_changed_blocks: self.peers[peer].volumes[volume].handshake.sent_changed_blocks,
         };
         self.with_snapshots(volume, |snapshots, context| snapshots.create(context, request));
@@ -152,7 +153,7 @@ impl Resource {
 /// Divergence reports and the resolution.
 impl Resource {
     pub(super) fn send_divergence(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let own = self.own_tuple(volume, peer).filter(|_| self.has_feature(peer, Features::WORDS));
+        let own = self.own_tuple(volume, peer).filter(|_| self.peers[peer].has_feature(Features::WORDS));
         let Some((own, disk)) = own.zip(self.volumes[volume].disk.as_ref()) else { return };
         let since = self.generation_began(volume.0);
         if let Some(divergence) = own_divergence(disk, self.peers[peer].settings.node_id, &own, since) {
@@ -164,19 +165,14 @@ impl Resource {
     /// compared.
     pub(in crate::replica) fn on_divergence(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Divergence) {
         let is_compared = self.view(volume, peer).conn >= ConnectionState::Connected;
-        if !is_compared && self.has_feature(peer, Features::WORDS) {
+        if !is_compared && self.peers[peer].has_feature(Features::WORDS) {
             self.peers[peer].volumes[volume].split_brain.on_divergence(theirs);
         }
     }
 
-    /// The resolution field for the local `Protocol` packet, if the peer supports it.
-    pub(in crate::replica) fn own_resolution_field(&self, peer: PeerIndex) -> Option<ResolutionField> {
-        self.peers[peer].split_brain.resolution_field().filter(|_| self.has_feature(peer, Features::WORDS))
-    }
-
     /// Handles the resolution field of the peer's `Protocol` packet. Returns true if it ends the connection.
     pub(in crate::replica) fn on_resolution_field(&mut self, peer: PeerIndex, theirs: &Protocol) -> bool {
-        if !self.has_feature(peer, Features::WORDS) {
+        if !self.peers[peer].has_feature(Features::WORDS) {
             return false;
         }
         let state = &self.peers[peer];
@@ -196,19 +192,13 @@ impl Resource {
         true
     }
 
-    /// True if the peer's operator has chosen to keep the peer's data.
-    pub(in crate::replica) fn peer_keeps_its_data(&self, peer: PeerIndex) -> bool {
-        let theirs = self.peers[peer].link().and_then(|link| link.peer_protocol());
-        self.has_feature(peer, Features::WORDS) && theirs.is_some_and(peer_keeps_its_data)
-    }
-
     /// Passes bytes that arrive while this node is StandAlone to the resolution connection, if there is one.
     pub(super) fn on_resolution_received(&mut self, peer: PeerIndex, socket: SocketId, bytes: &Bytes) {
         if self.peers[peer].split_brain.resolution_deadline().is_none() {
             return;
         }
-        let (own_features, own_protocol) = (self.own_features(peer), self.own_protocol(peer));
-        let may_discard = self.may_discard_own_data();
+        let (own_features, own_protocol) = (self.own_features(peer), self.peers[peer].own_protocol());
+        let may_discard = self.commands.may_discard_own_data(&self.volumes);
         let (out, random, state) = (&mut self.out, &mut self.random, &mut self.peers[peer]);
         let (settings, digests) = (&state.settings, &state.digests);
         let mut context =
@@ -217,7 +207,20 @@ impl Resource {
         self.peers[peer].connection.set_reason(None);
         self.start_connecting(peer, RECONNECT_PAUSE);
         if accepted.discards_own {
-            self.discard_own_data(peer);
+            self.commands.discard_own_data(self.role, &mut self.peers[peer]);
         }
+    }
+}
+
+impl Peer {
+    /// The resolution field for the local `Protocol` packet, if the peer supports it.
+    pub(in crate::replica) fn own_resolution_field(&self) -> Option<ResolutionField> {
+        self.split_brain.resolution_field().filter(|_| self.has_feature(Features::WORDS))
+    }
+
+    /// True if the peer's operator has chosen to keep the peer's data.
+    pub(in crate::replica) fn peer_keeps_its_data(&self) -> bool {
+        let theirs = self.link().and_then(|link| link.peer_protocol());
+        self.has_feature(Features::WORDS) && theirs.is_some_and(peer_keeps_its_data)
     }
 }

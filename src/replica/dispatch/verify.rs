@@ -6,43 +6,36 @@ use crate::control::refusal::StateRefusal;
 use crate::metadata::disk_record::DifferenceState;
 use crate::model::ids::CommandId;
 use crate::model::state::{ConnectionState, StateWord};
-use crate::model::time::Instant;
 use crate::model::units::{Sector, SectorRange};
 use crate::replica::Resource;
-use crate::replica::action::Action;
 use crate::replica::admin::handler::Handler;
 use crate::replica::disk::error::Attempt;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::Peer;
 use crate::replica::rules::pair::peer_request::RequestedChange;
 use crate::replica::rules::pair::verify::context::{Context, Facts, Outcome};
-use crate::replica::rules::pair::verify::differences::{self, DifferenceRequest, Differences};
+use crate::replica::rules::pair::verify::differences::{self, Differences};
 use crate::replica::rules::pair::verify::repair::Repairer;
 use crate::replica::rules::pair::verify::state::{PeerVolumeVerify, VerifyState, VolumeVerify};
 use crate::replica::rules::pair::verify::{ComparisonKey, RunKey, Verifier, VerifyRange};
 use crate::replica::state::{Origin, View};
 use crate::replica::undo::create::Purpose;
+use crate::replica::volume::Volume;
 use crate::wire::extension::RepairStep;
 use crate::wire::packet::{BlockAck, BlockRequest};
 
 /// The contexts and outcomes.
 impl Resource {
-    fn verify_facts(&self, volume: VolumeIndex, peer: PeerIndex) -> Facts {
-        Facts {
-            view: self.view(volume, peer),
-            version: self.version(peer),
-            has_extension: self.has_extension(peer),
-            is_resizing: self.volumes[volume].backing.is_resizing(),
-            will_resync_added_space: self.will_resync_added_space(volume, peer),
-        }
-    }
-
     fn verify_parts(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
     ) -> (&mut VerifyState, &mut VolumeVerify, &mut PeerVolumeVerify, Context<'_>) {
-        let (facts, must_throttle) = (self.verify_facts(volume, peer), self.must_throttle(peer));
+        let (facts, must_throttle) = (
+            self.peers[peer].verify_facts(self.view(volume, peer), &self.volumes[volume], volume, peer),
+            self.must_throttle(peer),
+        );
         let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
         let remote = self.peers[peer].parts(volume, local.disk.settings.number, must_throttle);
         let context = Context {
@@ -60,7 +53,7 @@ impl Resource {
             peer_settings: remote.settings,
             facts,
         };
-        (&mut self.verify, local.verify, remote.verify, context)
+        (&mut self.rules.pair_mut().verify, local.verify, remote.verify, context)
     }
 
     fn with_verifier<T>(
@@ -73,7 +66,7 @@ impl Resource {
         call(&mut Verifier::new(all, of_volume, of_peer), &mut context)
     }
 
-    fn with_repairer<T>(
+    pub(in crate::replica) fn with_repairer<T>(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -99,7 +92,13 @@ impl Resource {
             Outcome::Continue => {}
             Outcome::Finished { has_differences } => {
                 if has_differences {
-                    self.run_handler(Handler::OutOfSync, Some(volume), Some(peer));
+                    self.commands.run_handler(
+                        &mut self.out,
+                        &self.settings,
+                        Handler::OutOfSync,
+                        Some(volume),
+                        Some(peer),
+                    );
                 }
                 self.force_change(volume, peer, View { conn: ConnectionState::Connected, ..self.view(volume, peer) });
             }
@@ -114,10 +113,10 @@ impl Resource {
     /// Handles the `verify` command: starts a verify, or changes the end of the running one.
     pub(in crate::replica) fn verify(&mut self, id: CommandId, volume: VolumeIndex, range: VerifyRange) {
         let Some(peer) = self.sole_peer() else {
-            return self.reply_to_command(id, Err(StateRefusal::NoNetConfig.into()));
+            return self.out.reply_to_command(id, Err(StateRefusal::NoNetConfig.into()));
         };
         match self.with_verifier(volume, peer, |verifier, context| verifier.on_command(context, range)) {
-            Err(refusal) => self.reply_to_command(id, Err(refusal)),
+            Err(refusal) => self.out.reply_to_command(id, Err(refusal)),
             Ok(None) => self.request_connection_change(
                 volume,
                 peer,
@@ -126,13 +125,9 @@ impl Resource {
             ),
             Ok(Some(outcome)) => {
                 self.route_verify(volume, peer, outcome);
-                self.reply_to_command(id, Ok(()));
+                self.out.reply_to_command(id, Ok(()));
             }
         }
-    }
-
-    pub(in crate::replica) fn verify_refusal(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<StateRefusal> {
-        self.verify_facts(volume, peer).verify_refusal(&self.peers[peer].settings)
     }
 
     /// Starts the verify once the peer has agreed.
@@ -142,7 +137,9 @@ impl Resource {
         peer: PeerIndex,
         range: VerifyRange,
     ) -> Result<(), StateRefusal> {
-        if let Some(refusal) = self.verify_refusal(volume, peer) {
+        if let Some(refusal) =
+            self.peers[peer].verify_refusal(self.view(volume, peer), &self.volumes[volume], volume, peer)
+        {
             // The state changed while the request was pending. The peer has been or will be notified.
             return Err(refusal);
         }
@@ -166,14 +163,16 @@ impl Resource {
     }
 
     pub(super) fn on_verify_tick(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        self.run_verifier(volume, peer, |verifier, context| verifier.on_tick(context));
+        if self.peers[peer].volumes[volume].verify.is_running() {
+            self.run_verifier(volume, peer, |verifier, context| verifier.on_tick(context));
+        }
     }
 
     pub(super) fn on_verify_request(&mut self, volume: VolumeIndex, peer: PeerIndex, request: BlockRequest) {
         self.run_verifier(volume, peer, |verifier, context| verifier.on_request(context, request));
     }
 
-    pub(super) fn on_verify_reply(
+    pub(in crate::replica) fn on_verify_reply(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -184,12 +183,18 @@ impl Resource {
         self.run_verifier(volume, peer, |verifier, context| verifier.on_reply(context, range, Some(digest)));
     }
 
-    pub(super) fn on_verify_refused(&mut self, volume: VolumeIndex, peer: PeerIndex, sector: Sector, bytes: u32) {
+    pub(in crate::replica) fn on_verify_refused(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        sector: Sector,
+        bytes: u32,
+    ) {
         let range = SectorRange::from_bytes(sector, u64::from(bytes));
         self.run_verifier(volume, peer, |verifier, context| verifier.on_reply(context, range, None));
     }
 
-    pub(super) fn on_verify_result(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
+    pub(in crate::replica) fn on_verify_result(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         self.run_verifier(volume, peer, |verifier, context| verifier.on_result(context, ack));
     }
 
@@ -200,19 +205,25 @@ impl Resource {
     /// Finishes a verify whose final ping is acknowledged, so that no results are in flight.
     pub(super) fn on_ping_ack_for_verify(&mut self, peer: PeerIndex) {
         for volume in self.volumes.indices() {
-            if self.peers[peer].volumes[volume].verify.final_ping().is_some_and(|ping| self.is_ping_acked(peer, ping)) {
+            if self.peers[peer].volumes[volume]
+                .verify
+                .final_ping()
+                .is_some_and(|ping| self.peers[peer].is_ping_acked(ping))
+            {
                 self.run_verifier(volume, peer, |verifier, context| verifier.finish(context));
             }
         }
     }
 
     pub(in crate::replica) fn continue_comparison(&mut self, key: ComparisonKey) {
-        let (volume, peer) = (self.verify.comparison_volume(key), self.verify.comparison_peer(key));
+        let (volume, peer) =
+            (self.rules.pair().verify.comparison_volume(key), self.rules.pair().verify.comparison_peer(key));
         self.with_verifier(volume, peer, |verifier, context| verifier.continue_comparison(context, key));
     }
 
     pub(super) fn on_comparison_read(&mut self, key: ComparisonKey, result: Result<Bytes, DiskError>) {
-        let (volume, peer) = (self.verify.comparison_volume(key), self.verify.comparison_peer(key));
+        let (volume, peer) =
+            (self.rules.pair().verify.comparison_volume(key), self.rules.pair().verify.comparison_peer(key));
         self.run_verifier(volume, peer, |verifier, context| verifier.on_read(context, key, result.as_ref().ok()));
         if let Err(error) = result {
             self.on_data_error(volume, &error, Attempt::Read);
@@ -222,7 +233,13 @@ impl Resource {
 
 /// Repairing the blocks that online verify found to differ.
 impl Resource {
-    pub(super) fn on_repair_step(&mut self, volume: VolumeIndex, peer: PeerIndex, id: u64, step: RepairStep) {
+    pub(in crate::replica) fn on_repair_step(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        id: u64,
+        step: RepairStep,
+    ) {
         let outcome = self.with_repairer(volume, peer, |repairer, context| repairer.on_step(context, id, step));
         self.route_verify(volume, peer, outcome);
     }
@@ -240,12 +257,12 @@ impl Resource {
     }
 
     pub(in crate::replica) fn continue_repair_run(&mut self, key: RunKey) {
-        let (volume, peer) = (self.verify.run_volume(key), self.verify.run_peer(key));
+        let (volume, peer) = (self.rules.pair().verify.run_volume(key), self.rules.pair().verify.run_peer(key));
         self.with_repairer(volume, peer, |repairer, context| repairer.continue_run(context, key));
     }
 
     pub(super) fn on_repair_io(&mut self, key: RunKey, result: Result<Bytes, DiskError>) {
-        let (volume, peer) = (self.verify.run_volume(key), self.verify.run_peer(key));
+        let (volume, peer) = (self.rules.pair().verify.run_volume(key), self.rules.pair().verify.run_peer(key));
         let done = self.with_repairer(volume, peer, |repairer, context| repairer.on_disk(context, key, result));
         if let Err((error, attempt)) = done {
             self.on_data_error(volume, &error, attempt);
@@ -255,48 +272,24 @@ impl Resource {
 
 /// Requests about the blocks that online verify found to differ.
 impl Resource {
-    /// Takes a request, as [`Resource::handle`] takes an event.
-    pub fn handle_difference_request(
-        &mut self,
-        now: Instant,
-        id: CommandId,
-        volume: usize,
-        request: DifferenceRequest,
-        actions: &mut Vec<Action>,
-    ) {
-        let volume = VolumeIndex(volume);
-        self.out.now = now;
-        std::mem::swap(&mut self.out.actions, actions);
-        match (self.sole_peer(), request) {
-            (None, _) if self.is_multi_copy() => self.refuse_two_copy_command(id, "verify"),
-            (None, _) => self.reply_to_command(id, Err(StateRefusal::NoNetConfig.into())),
-            (Some(_), DifferenceRequest::WaitForVerify) => self.volumes[volume].verify.add_waiter(id),
-            (Some(peer), DifferenceRequest::Inspect) => {
-                self.with_repairer(volume, peer, |repairer, context| repairer.begin_inspection(context, id));
-            }
-            (Some(peer), DifferenceRequest::Repair { from_peer, keeps_undo }) => {
-                self.with_repairer(volume, peer, |repairer, context| {
-                    repairer.begin_repair(context, id, from_peer, keeps_undo)
-                });
-            }
-        }
-        self.settle();
-        std::mem::swap(&mut self.out.actions, actions);
-    }
-
     /// The differences of a volume, with at most `ranges_max` ranges. `None` unless both copies are connected and up to date: the
     /// bitmap then also marks ordinary writes that the peer lacks.
     #[must_use]
     pub fn differences(&self, volume: usize, ranges_max: usize) -> Option<Differences> {
         let volume = VolumeIndex(volume);
-        let peer = self.sole_peer().filter(|peer| self.verify_facts(volume, *peer).are_both_current())?;
+        let peer = self.sole_peer().filter(|peer| {
+            self.peers[*peer]
+                .verify_facts(self.view(volume, *peer), &self.volumes[volume], volume, *peer)
+                .are_both_current()
+        })?;
         Some(differences::list(&self.volumes[volume], self.peers[peer].settings.node_id, ranges_max))
     }
 
     /// The size of the differences of all volumes. `None` while it is changing or unknown: during a verify, a repair or a
     /// resync, or without the peer.
     pub(crate) fn settled_difference_bytes(&self) -> Option<u64> {
-        let marked = self.volumes.indices().filter(|volume| self.difference_state(*volume) != DifferenceState::None);
+        let marked =
+            self.volumes.indices().filter(|volume| self.volumes[*volume].difference_state() != DifferenceState::None);
         marked
             .map(|volume| {
                 let is_verifying = self.peers.iter().any(|peer| peer.volumes[volume].verify.is_running());
@@ -304,10 +297,6 @@ impl Resource {
                 self.differences(volume.0, 0).filter(|_| is_settled).map(|differences| differences.bytes)
             })
             .sum()
-    }
-
-    fn difference_state(&self, volume: VolumeIndex) -> DifferenceState {
-        self.volumes[volume].record.record().differences
     }
 
     pub(in crate::replica) fn note_differences_kept(&mut self, volume: VolumeIndex) {
@@ -324,25 +313,12 @@ impl Resource {
         }
     }
 
-    /// Whether a resync onto this disk has to make a snapshot first. `trusts_peer` is true if the differences that the
-    /// peer reported count too: the generations were just compared, and this disk is consistent.
-    pub(in crate::replica) fn must_keep_differences(
-        &self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        trusts_peer: bool,
-    ) -> bool {
-        let peer_has_differences = self.peers[peer].volumes[volume].handshake.records.peer_has_differences();
-        differences::needs_snapshot(&self.volumes[volume], trusts_peer && peer_has_differences)
-            && self.peers[peer].split_brain.wants_undo()
-    }
-
     /// For a resync that begins without a bitmap exchange: true if it has to wait for a snapshot.
     pub(in crate::replica) fn awaits_snapshot_of_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         if self.volumes[volume].snapshots.is_creating(Purpose::OnlineResync) {
             return true;
         }
-        let must_keep = self.must_keep_differences(volume, peer, false);
+        let must_keep = self.peers[peer].must_keep_differences(&self.volumes[volume], volume, false);
         if must_keep {
             self.begin_snapshot(volume, peer, Purpose::OnlineResync);
         }
@@ -350,12 +326,52 @@ impl Resource {
     }
 
     pub(in crate::replica) fn settle_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        if self.difference_state(volume) != DifferenceState::None {
+        if self.volumes[volume].difference_state() != DifferenceState::None {
             let (_, of_volume, _, mut context) = self.verify_parts(volume, peer);
             differences::update_record(&mut context, of_volume.repair_peer().is_some());
         }
         if self.volumes[volume].verify.has_waiters() {
             self.with_verifier(volume, peer, |verifier, context| verifier.reply_to_waiters(context));
         }
+    }
+}
+
+impl Volume {
+    fn difference_state(&self) -> DifferenceState {
+        self.record.record().differences
+    }
+}
+
+impl Peer {
+    fn verify_facts(&self, view: View, local: &Volume, volume: VolumeIndex, peer: PeerIndex) -> Facts {
+        Facts {
+            view,
+            version: self.version(),
+            has_extension: self.has_extension(),
+            is_resizing: local.backing.is_resizing(),
+            will_resync_added_space: local.will_resync_added_space(&self.volumes[volume], peer),
+        }
+    }
+
+    pub(in crate::replica) fn verify_refusal(
+        &self,
+        view: View,
+        local: &Volume,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+    ) -> Option<StateRefusal> {
+        self.verify_facts(view, local, volume, peer).verify_refusal(&self.settings)
+    }
+
+    /// Whether a resync onto this disk has to make a snapshot first. `trusts_peer` is true if the differences that the
+    /// peer reported count too: the generations were just compared, and this disk is consistent.
+    pub(in crate::replica) fn must_keep_differences(
+        &self,
+        local: &Volume,
+        volume: VolumeIndex,
+        trusts_peer: bool,
+    ) -> bool {
+        let peer_has_differences = self.volumes[volume].handshake.records.peer_has_differences();
+        differences::needs_snapshot(local, trusts_peer && peer_has_differences) && self.split_brain.wants_undo()
     }
 }

@@ -19,7 +19,7 @@
 //! replies, `in_sync_set` reports losses and restricts the direction of a resync, and `cluster_handshake` checks the
 //! peer's identity and grant. Every method borrows only `Output`.
 //!
-//! See also `state::tenure` (the role and disk state changes), `request::resend` (a peer that returns before its
+//! See also `state::tenure` (the role and disk state changes), `rules::pair::kept_writes` (a peer that returns before its
 //! removal) and `cluster::grants` (the log's record and the lease).
 
 pub(super) mod cluster_handshake;

@@ -11,7 +11,7 @@ impl Resource {
     pub(in crate::replica) fn on_write_ack(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck, net: Net) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             self.on_peer_result(write, peer, net);
-            self.retire(write);
+            self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
         }
     }
 
@@ -27,7 +27,7 @@ impl Resource {
                 _ => {}
             }
             self.on_peer_result(write, peer, Net::Written);
-            self.retire(write);
+            self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
         }
     }
 

@@ -6,10 +6,12 @@
 use std::time::Duration;
 
 use super::write::{Local, Write};
+use crate::model::time::Instant;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::disk::log_tuning::LogTuning;
 use crate::replica::index::{PeerWriteKey, VolumeIndex, WriteKey};
+use crate::replica::volume::{Volume, Volumes};
 
 const PEER_WRITE: u64 = 1 << 63;
 
@@ -29,7 +31,10 @@ impl Resource {
         let Some(state) = self.requests.writes.get(write) else { return };
         let (volume, range, pin) = (state.volume, state.range, state.pin);
         let waits_elsewhere = state.waiting_for_log || self.volumes[volume].requests.postponed.contains(&write);
-        if state.local != Local::Waiting || waits_elsewhere || !self.has_range_lock(write) {
+        if state.local != Local::Waiting
+            || waits_elsewhere
+            || !self.requests.writes[write].has_range_lock(&self.volumes)
+        {
             // The write was woken twice, or has since let a peer write pass.
             return;
         }
@@ -39,19 +44,13 @@ impl Resource {
         if pin.is_some() && pin == self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation) {
             return self.submit_write(write);
         }
-        if self.pin_extents(volume, token_of_write(write), range) {
+        if self.volumes[volume].pin_extents(token_of_write(write), range) {
             self.requests.writes[write].pin = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
             self.submit_write(write);
         } else {
             self.requests.writes[write].waiting_for_log = true;
-            self.announce_cold_write(volume, range);
+            self.on_cold_write(volume, range);
         }
-    }
-
-    /// Pins the range's extents and returns true if all are hot. Otherwise the write resumes later in `on_extents_hot`.
-    pub(in crate::replica) fn pin_extents(&mut self, volume: VolumeIndex, token: u64, range: SectorRange) -> bool {
-        let disk = self.volumes[volume].disk.as_mut().expect("only a volume with a disk has a log");
-        disk.pin_extents(token, range)
     }
 
     /// Resumes the `admitted` writes after an activity log record is durable. Their extents are now hot and pinned.
@@ -73,27 +72,11 @@ impl Resource {
     pub(super) fn resume_postponed(&mut self, write: WriteKey) {
         let Write { volume, pin, .. } = self.requests.writes[write];
         let incarnation = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
-        if pin.is_some() && pin == incarnation && self.has_range_lock(write) {
+        if pin.is_some() && pin == incarnation && self.requests.writes[write].has_range_lock(&self.volumes) {
             self.submit_write(write);
         } else {
-            self.unpin(write);
+            self.requests.writes[write].unpin(&mut self.volumes);
             self.on_write_locked(write);
-        }
-    }
-
-    /// Releases a write's extents while it waits for its range again, since other writes may need the log slots.
-    pub(in crate::replica) fn unpin(&mut self, write: WriteKey) {
-        let state = &mut self.requests.writes[write];
-        let (volume, range) = (state.volume, state.range);
-        if let Some(incarnation) = state.pin.take() {
-            self.unpin_extents(volume, incarnation, range);
-        }
-    }
-
-    /// Releases one pin on each activity log extent of the range.
-    pub(in crate::replica) fn unpin_extents(&mut self, volume: VolumeIndex, incarnation: u64, range: SectorRange) {
-        if let Some(disk) = self.volumes[volume].disk.as_mut() {
-            disk.unpin_extents(incarnation, range);
         }
     }
 
@@ -116,14 +99,6 @@ impl Resource {
 
 /// The automatic activity log.
 impl Resource {
-    /// Lets a volume's log age its idle extents.
-    pub(in crate::replica) fn advance_log_timer(&mut self, volume: VolumeIndex) {
-        let state = &mut self.volumes[volume];
-        let has_disk = state.has_disk();
-        let log = state.disk.as_mut().filter(|_| has_disk).map(|disk| &mut disk.log);
-        state.backing.log_tuning.advance(self.out.now, log);
-    }
-
     /// For the simulators: makes the logs of later attaches automatic, with this tick and at most so many slots, or fixed.
     #[doc(hidden)]
     pub fn scale_activity_logs(&mut self, automatic: Option<(Duration, u16)>) {
@@ -131,5 +106,37 @@ impl Resource {
         if let Some((tick, slots_max)) = automatic {
             self.volumes.iter_mut().for_each(|volume| volume.backing.log_tuning = LogTuning::new(tick, slots_max));
         }
+    }
+}
+
+impl Write {
+    /// Releases a write's extents while it waits for its range again, since other writes may need the log slots.
+    pub(in crate::replica) fn unpin(&mut self, volumes: &mut Volumes) {
+        let (volume, range) = (self.volume, self.range);
+        if let Some(incarnation) = self.pin.take() {
+            volumes[volume].unpin_extents(incarnation, range);
+        }
+    }
+}
+
+impl Volume {
+    /// Pins the range's extents and returns true if all are hot. Otherwise the write resumes later in `on_extents_hot`.
+    pub(in crate::replica) fn pin_extents(&mut self, token: u64, range: SectorRange) -> bool {
+        let disk = self.disk.as_mut().expect("only a volume with a disk has a log");
+        disk.pin_extents(token, range)
+    }
+
+    /// Releases one pin on each activity log extent of the range.
+    pub(in crate::replica) fn unpin_extents(&mut self, incarnation: u64, range: SectorRange) {
+        if let Some(disk) = self.disk.as_mut() {
+            disk.unpin_extents(incarnation, range);
+        }
+    }
+
+    /// Lets a volume's log age its idle extents.
+    pub(in crate::replica) fn advance_log_timer(&mut self, now: Instant) {
+        let has_disk = self.has_disk();
+        let log = self.disk.as_mut().filter(|_| has_disk).map(|disk| &mut disk.log);
+        self.backing.log_tuning.advance(now, log);
     }
 }

@@ -10,6 +10,7 @@ use crate::replica::Resource;
 use crate::replica::action::RequestError;
 use crate::replica::event::{Request, RequestKind};
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::Peer;
 
 /// The largest data piece unless a peer has a lower limit: the maximum of protocol 100.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -38,7 +39,7 @@ impl Resource {
     pub(in crate::replica) fn must_wait(&self, request: &Request) -> bool {
         let range = request.kind.range();
         let volume = VolumeIndex(request.volume);
-        self.is_blocked(volume) || range.is_some_and(|range| self.is_beyond_durable_end(volume, range))
+        self.is_blocked(volume) || range.is_some_and(|range| self.volumes[volume].is_beyond_durable_end(range))
     }
 
     /// Whether no request may begin now.
@@ -48,15 +49,15 @@ impl Resource {
             || self.lease.gate().is_frozen()
             || self.lease.gate().lacks_copies()
             || self.lease.gate().is_lapsed(self.out.now)
-            || self.promotion_is_pending(volume)
+            || self.volumes[volume].promotion_is_pending(&self.commands)
             || self.must_postpone_writes(volume)
     }
 
     /// True if writes must wait while it is decided, or made durable, which node's data is current. This also applies
     /// to admitted writes that waited for their range or the log.
-    pub(super) fn must_postpone_writes(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn must_postpone_writes(&self, volume: VolumeIndex) -> bool {
         use ConnectionState as C;
-        if self.is_multi_copy() {
+        if !self.rules.compare_generations() {
             return false;
         }
         let state = &self.volumes[volume];
@@ -64,16 +65,17 @@ impl Resource {
         let exchanging = self.peers.indices().any(|peer| {
             let view = self.view(volume, peer);
             // While the future target may hold the current generation as good, acknowledge no write that it would lack.
-            let equal = self.version(peer) < 96 || self.peers[peer].volumes[volume].handshake.target_may_be_done;
+            let equal =
+                self.peers[peer].version() < 96 || self.peers[peer].volumes[volume].handshake.target_may_be_done;
             matches!(view.conn, C::WfBitMapT | C::WfSyncUuid | C::StartingSyncS) || (view.conn == C::WfBitMapS && equal)
         });
-        let target_is_pending = self.gate_holds_peer_writes(volume);
-        target_is_pending || undecided || exchanging || self.keeps_writes()
+        let target_is_pending = self.volumes[volume].gate_holds_peer_writes();
+        target_is_pending || undecided || exchanging || self.peers.keeps_writes()
     }
 
     pub(in crate::replica) fn settle_blocked(&mut self, volume: VolumeIndex) {
         self.retransmit_writes(volume);
-        self.close_epochs_for_log_slots(volume);
+        self.peers.close_epochs_for_log_slots(&mut self.out, &self.volumes[volume]);
         if !self.volumes[volume].requests.postponed.is_empty() && !self.must_postpone_writes(volume) {
             for write in std::mem::take(&mut self.volumes[volume].requests.postponed) {
                 self.resume_postponed(write);
@@ -133,19 +135,21 @@ impl Resource {
 
     fn piece_sectors(&self, volume: VolumeIndex, content: &Content) -> u64 {
         let peers = self.peers.indices().filter(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
-        let limit = |peer: PeerIndex| self.piece_limit(volume, peer, content);
+        let limit = |peer: PeerIndex| self.peers[peer].piece_limit(volume, content);
         let most = match content {
             Content::Data(_) => PIECE_BYTES,
             Content::Zeroes { .. } => ZERO_PIECE_BYTES,
         };
         peers.map(limit).fold(most, u64::min) / SECTOR_BYTES
     }
+}
 
+impl Peer {
     /// The most bytes of this kind of content that the peer accepts in one packet.
-    pub(in crate::replica) fn piece_limit(&self, volume: VolumeIndex, peer: PeerIndex, content: &Content) -> u64 {
+    pub(in crate::replica) fn piece_limit(&self, volume: VolumeIndex, content: &Content) -> u64 {
         match content {
-            Content::Data(_) => u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes()),
-            Content::Zeroes { unmap } => self.zero_piece_bytes(volume, peer, *unmap),
+            Content::Data(_) => u64::from(self.volumes[volume].connection.max_request_bytes()),
+            Content::Zeroes { unmap } => self.zero_piece_bytes(volume, *unmap),
         }
     }
 }

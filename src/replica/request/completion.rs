@@ -5,6 +5,7 @@
 //! protocol waits until the peer has written it. It succeeds if at least one up-to-date replica has it. `acks` finds
 //! the write that an acknowledgement names.
 
+use super::Write;
 use super::reply::Frozen;
 use super::write::{Local, Net, Stage};
 use crate::model::mutants::Mutant;
@@ -14,7 +15,9 @@ use crate::replica::Resource;
 use crate::replica::action::RequestError;
 use crate::replica::disk::error::Attempt;
 use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::replica::index::{PeerIndex, WriteKey};
+use crate::replica::peer::Peer;
+use crate::replica::volume::{Volume, Volumes};
 use crate::wire::packet::ReplicationProtocol;
 
 impl Resource {
@@ -39,7 +42,7 @@ impl Resource {
             return;
         }
         self.try_complete(write);
-        self.retire(write);
+        self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
     }
 
     /// Records a write's new replication state for one peer, and completes the write if possible.
@@ -49,7 +52,7 @@ impl Resource {
         if old == Net::Written && net == Net::Accepted {
             return;
         }
-        let is_only_on_peer = self.is_only_on_peer(write, peer);
+        let is_only_on_peer = self.requests.writes[write].is_only_on_peer(&self.volumes, peer);
         self.requests.writes[write].net[peer] = net;
         if net != Net::Written {
             self.requests.writes[write].in_sync_with = None;
@@ -57,7 +60,7 @@ impl Resource {
         if matches!(net, Net::Refused | Net::Lost) {
             self.mark_out_of_sync(volume, range);
             if is_only_on_peer {
-                self.note_lost_write(volume);
+                self.volumes[volume].note_lost_write(&mut self.out);
             }
         }
         if net == Net::Refused && !self.lease.gate().is_managed() {
@@ -75,23 +78,27 @@ impl Resource {
         if state.stage != Stage::Active || matches!(state.local, Local::Waiting | Local::Running) {
             return;
         }
-        if self.is_multi_copy() {
+        if self.rules.hold_replies_for_copies() {
             // The reply gate holds the reply if a required copy lacks the write.
             if !state.net.contains(&Net::Sent) {
                 self.complete_write(write);
             }
             return;
         }
-        if let Some(peer) = self.peers.indices().find(|peer| !self.is_complete_on_peer(write, *peer)) {
+        if let Some(peer) = self
+            .peers
+            .indices()
+            .find(|peer| !self.requests.writes[write].is_complete_on_peer(&self.volumes, &self.peers[*peer], *peer))
+        {
             if self.requests.writes[write].net[peer] == Net::Accepted {
                 // The local disk lacks the write, so the peer must have written it. Only the epoch's confirmation shows
                 // that.
-                self.close_epoch(peer);
+                self.peers[peer].close_epoch(&mut self.out);
             }
             return;
         }
         let (volume, lacked_replica) = (state.volume, state.lacked_replica);
-        if self.blocks_peer_write(write) {
+        if self.requests.writes[write].blocks_peer_write(&self.lease, &self.volumes, &self.peers) {
             return self.restart_at_queue_end(write);
         }
         if self.lease.gate().is_managed()
@@ -108,40 +115,11 @@ impl Resource {
             self.volumes[volume].requests.frozen.push(Frozen::Write(write));
         } else if lacked_replica && !self.is_on_current_replica(write) && self.reaches_data(volume) {
             self.restart_write(write);
-            self.retire(write);
+            self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
         } else {
             self.complete_write(write);
-            self.retire(write);
+            self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
         }
-    }
-
-    /// True if the write needs nothing more from this peer to complete under the replication protocol.
-    fn is_complete_on_peer(&self, write: WriteKey, peer: PeerIndex) -> bool {
-        match self.requests.writes[write].net[peer] {
-            Net::Sent | Net::Retry => false,
-            Net::Accepted => {
-                self.peers[peer].settings.protocol != ReplicationProtocol::C && self.is_on_current_disk(write)
-            }
-            Net::NotSent | Net::Written | Net::Refused | Net::Lost => true,
-        }
-    }
-
-    /// True if an up-to-date replica has the write. A resync target does not count, because it cannot serve reads.
-    /// Neither does an unreachable peer, whose data the local disk may overwrite on reconnect. The write need not
-    /// be durable yet.
-    fn is_on_current_replica(&self, write: WriteKey) -> bool {
-        let state = &self.requests.writes[write];
-        if self.is_multi_copy() {
-            return self.is_on_source(state.local);
-        }
-        let on_peer = |peer: PeerIndex| state.net[peer] == Net::Written && self.is_peer_up_to_date(state.volume, peer);
-        self.is_on_current_disk(write) || (!state.lacked_replica && self.peers.indices().any(on_peer))
-    }
-
-    /// True if the local disk is UpToDate and has completed the write, which need not be durable yet.
-    pub(in crate::replica) fn is_on_current_disk(&self, write: WriteKey) -> bool {
-        let state = &self.requests.writes[write];
-        state.local == Local::Done && self.volumes[state.volume].disk_state == DiskState::UpToDate
     }
 
     fn complete_write(&mut self, write: WriteKey) {
@@ -150,7 +128,7 @@ impl Resource {
         let (volume, parent) = (state.volume, state.parent);
         let succeeded = self.is_on_current_replica(write);
         if succeeded && self.requests.writes[write].local == Local::Failed {
-            self.note_disk_missed_write(volume);
+            self.volumes[volume].note_disk_missed_write();
         }
         let state = &mut self.requests.writes[write];
         let held = state.held.take().expect("a running write holds its interval");
@@ -170,16 +148,33 @@ impl Resource {
         self.finish_piece(parent, failure);
         self.reply_to_deferred_reads(write, failure);
     }
+}
 
+impl Volume {
     /// Notes that only the peer has data that applications have seen. An attached disk has the range in its bitmap; a
     /// dropped disk has no such record.
-    pub(super) fn note_disk_missed_write(&mut self, volume: VolumeIndex) {
-        let state = &mut self.volumes[volume];
-        state.generations.disk_missed_writes |= state.disk_state < DiskState::Inconsistent;
+    pub(super) fn note_disk_missed_write(&mut self) {
+        self.generations.disk_missed_writes |= self.disk_state < DiskState::Inconsistent;
     }
 
     /// True if no application write or flush is in flight on the volume.
-    pub(in crate::replica) fn has_no_requests_in_flight(&self, volume: VolumeIndex) -> bool {
-        self.volumes[volume].requests.writes_running == 0 && self.volumes[volume].requests.flushes.is_empty()
+    pub(in crate::replica) fn has_no_requests_in_flight(&self) -> bool {
+        self.requests.writes_running == 0 && self.requests.flushes.is_empty()
+    }
+}
+
+impl Write {
+    /// True if the write needs nothing more from this peer to complete under the replication protocol.
+    fn is_complete_on_peer(&self, volumes: &Volumes, remote: &Peer, peer: PeerIndex) -> bool {
+        match self.net[peer] {
+            Net::Sent | Net::Retry => false,
+            Net::Accepted => remote.settings.protocol != ReplicationProtocol::C && self.is_on_current_disk(volumes),
+            Net::NotSent | Net::Written | Net::Refused | Net::Lost => true,
+        }
+    }
+
+    /// True if the local disk is UpToDate and has completed the write, which need not be durable yet.
+    pub(in crate::replica) fn is_on_current_disk(&self, volumes: &Volumes) -> bool {
+        self.local == Local::Done && volumes[self.volume].disk_state == DiskState::UpToDate
     }
 }

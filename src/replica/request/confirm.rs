@@ -3,6 +3,8 @@
 //! A completed piece is then *retired*, which unpins its activity log extents. If the peer is lost first, the piece is
 //! marked out of sync, or kept to be sent again (`kept_writes` or `retransmit`). `transfer_log` holds the epochs.
 
+use super::Write;
+use super::state::RequestState;
 use super::write::{Local, Net};
 use crate::model::member::Incarnation;
 use crate::model::mutants::Mutant;
@@ -10,6 +12,10 @@ use crate::model::state::ConnectionState;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::replica::output::Output;
+use crate::replica::peer::{Peer, Peers};
+use crate::replica::rules::Rules;
+use crate::replica::volume::Volumes;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{BarrierId, Packet, ReplicationProtocol};
 
@@ -21,27 +27,17 @@ impl Resource {
         let (state, settings) = (&self.requests.writes[write], &self.peers[peer].settings);
         let may_wait = settings.protocol == ReplicationProtocol::C
             && !settings.barrier_delay.is_zero()
-            && self.has_feature(peer, Features::WORDS)
+            && self.peers[peer].has_feature(Features::WORDS)
             && state.net[peer] == Net::Written
-            && (self.is_on_current_disk(write) || self.is_multi_copy())
-            && self.is_peer_current(state.volume, peer);
+            && (self.requests.writes[write].is_on_current_disk(&self.volumes) || self.rules.hold_replies_for_copies())
+            && self.view(state.volume, peer).is_peer_current();
         let due = self.out.now + settings.barrier_delay;
         if !may_wait {
-            self.close_epoch(peer);
-        } else if self.allows_unordered_writes(peer) {
-            self.extend_epoch(peer);
+            self.peers[peer].close_epoch(&mut self.out);
+        } else if self.peers[peer].allows_unordered_writes() {
+            self.peers[peer].extend_epoch(&mut self.out);
         } else {
             self.peers[peer].log.close_by(due);
-        }
-    }
-
-    /// Closes the open write epoch with a barrier, if it has writes. Later writes are ordered after them.
-    pub(in crate::replica) fn close_epoch(&mut self, peer: PeerIndex) {
-        if self.peers[peer].link().is_none() {
-            return;
-        }
-        if let Some(barrier) = self.peers[peer].log.close() {
-            self.send_connection(peer, Stream::Data, &Packet::Barrier(barrier));
         }
     }
 
@@ -56,7 +52,7 @@ impl Resource {
     /// Handles the peer's confirmation of a write epoch that contained `writes`.
     pub(in crate::replica) fn on_epoch_confirmed(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         for write in writes {
-            self.remove_from_epoch(write, peer);
+            self.requests.writes[write].remove_from_epoch(&mut self.peers[peer], peer);
             let state = &mut self.requests.writes[write];
             if Mutant::LeakExtentOnEarlyBarrierAck.active() && state.local == Local::Running {
                 state.pin = None;
@@ -64,33 +60,9 @@ impl Resource {
             if matches!(state.net[peer], Net::Sent | Net::Accepted) {
                 self.on_peer_result(write, peer, Net::Written);
             }
-            self.retire(write);
+            self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
         }
         self.settle_flushes();
-    }
-
-    /// Detaches a write from its epoch, which was confirmed or abandoned, or no longer contains it. Returns the epoch's
-    /// number.
-    pub(in crate::replica) fn remove_from_epoch(&mut self, write: WriteKey, peer: PeerIndex) -> Option<u64> {
-        let state = &mut self.requests.writes[write];
-        let (volume, sectors) = (state.volume, state.range.sectors);
-        let epoch = state.epoch[peer].take()?;
-        let in_flight = &mut self.peers[peer].volumes[volume].requests.in_flight_sectors;
-        *in_flight -= sectors;
-        Some(epoch)
-    }
-
-    /// Frees a completed write and unpins its extents, once every peer has confirmed it or been given up on.
-    pub(in crate::replica) fn retire(&mut self, write: WriteKey) {
-        let Some(state) = self.requests.writes.get(write) else { return };
-        // Multi-copy writes are retired in the order of their submission (`multi_copy::writes`).
-        if !state.may_retire(self.peers.len()) || self.is_multi_copy() {
-            return;
-        }
-        let state = self.requests.writes.remove(write);
-        if let Some(incarnation) = state.pin {
-            self.unpin_extents(state.volume, incarnation, state.range);
-        }
     }
 
     /// Handles the writes that a lost peer has not confirmed, and may therefore lack.
@@ -117,13 +89,13 @@ impl Resource {
     pub(in crate::replica) fn abandon_writes(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         if !writes.is_empty() {
             let name = self.peers[peer].settings.name.clone();
-            self.log(LogLevel::Debug, format!("{} unconfirmed writes to {name} marked out of sync", writes.len()));
+            self.out.log(LogLevel::Debug, format!("{} unconfirmed writes to {name} marked out of sync", writes.len()));
         }
         for write in writes {
             if self.keep_for_retransmission(write, peer) {
                 continue;
             }
-            self.remove_from_epoch(write, peer);
+            self.requests.writes[write].remove_from_epoch(&mut self.peers[peer], peer);
             let state = &mut self.requests.writes[write];
             // A write that has no reply yet may be restarted.
             let acked = state.net[peer] == Net::Written && state.is_completed();
@@ -136,7 +108,7 @@ impl Resource {
             } else {
                 self.on_peer_result(write, peer, Net::Lost);
             }
-            self.retire(write);
+            self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
         }
         self.settle_flushes();
     }
@@ -156,6 +128,45 @@ impl Resource {
             writes.filter(|write| write.volume == volume && matches!(write.net[peer], Net::Sent | Net::Accepted));
         for range in sent.map(|write| write.range).collect::<Vec<_>>() {
             self.mark_out_of_sync(volume, range);
+        }
+    }
+}
+
+impl RequestState {
+    /// Frees a completed write and unpins its extents, once every peer has confirmed it or been given up on.
+    pub(in crate::replica) fn retire(&mut self, rules: &Rules, volumes: &mut Volumes, peers: &Peers, write: WriteKey) {
+        let Some(state) = self.writes.get(write) else { return };
+
+        if !state.may_retire(peers.len()) || rules.retire_in_order() {
+            return;
+        }
+        let state = self.writes.remove(write);
+        if let Some(incarnation) = state.pin {
+            volumes[state.volume].unpin_extents(incarnation, state.range);
+        }
+    }
+}
+
+impl Write {
+    /// Detaches a write from its epoch, which was confirmed or abandoned, or no longer contains it. Returns the epoch's
+    /// number.
+    pub(in crate::replica) fn remove_from_epoch(&mut self, remote: &mut Peer, peer: PeerIndex) -> Option<u64> {
+        let (volume, sectors) = (self.volume, self.range.sectors);
+        let epoch = self.epoch[peer].take()?;
+        let in_flight = &mut remote.volumes[volume].requests.in_flight_sectors;
+        *in_flight -= sectors;
+        Some(epoch)
+    }
+}
+
+impl Peer {
+    /// Closes the open write epoch with a barrier, if it has writes. Later writes are ordered after them.
+    pub(in crate::replica) fn close_epoch(&mut self, out: &mut Output) {
+        if self.link().is_none() {
+            return;
+        }
+        if let Some(barrier) = self.log.close() {
+            self.send_connection(out, Stream::Data, &Packet::Barrier(barrier));
         }
     }
 }

@@ -25,8 +25,11 @@ use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::{Peer, PeerVolume};
+use crate::replica::resync::state::ResyncState;
 use crate::replica::settings::OnCongestion;
 use crate::replica::state::View;
+use crate::replica::volume::Volume;
 
 /// The first protocol version with the Ahead and Behind states.
 const VERSION_MIN: u32 = 96;
@@ -47,9 +50,12 @@ pub(in crate::replica) enum CatchUp {
 
 impl Resource {
     /// Applies `on-congestion` before a write is sent: goes Ahead or disconnects if too much is in flight.
-    pub(super) fn relieve_congestion(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn relieve_congestion(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let policy = self.peers[peer].settings.congestion.policy;
-        if policy == OnCongestion::Block || !self.may_pull_ahead(volume, peer) || !self.is_congested(volume, peer) {
+        if policy == OnCongestion::Block
+            || !self.peers[peer].may_pull_ahead(self.view(volume, peer))
+            || !self.peers[peer].is_congested(&self.volumes[volume], volume)
+        {
             return;
         }
         match policy {
@@ -62,25 +68,8 @@ impl Resource {
         }
     }
 
-    fn may_pull_ahead(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        use ConnectionState as C;
-        let view = self.view(volume, peer);
-        let stable = matches!(view.conn, C::Connected | C::SyncSource | C::PausedSyncS | C::VerifyS | C::VerifyT);
-        let state = &self.peers[peer];
-        // A pending state change request refers to the state that the peer knows.
-        let is_requested = state.changes.request.is_some() || state.changes.ignores_next_reply;
-        stable && view.disk == DiskState::UpToDate && self.version(peer) >= VERSION_MIN && !is_requested
-    }
-
-    fn is_congested(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let limits = self.peers[peer].settings.congestion;
-        let in_flight = self.peers[peer].volumes[volume].requests.in_flight_sectors;
-        let active = self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.log.pinned_count());
-        (limits.fill_sectors > 0 && in_flight >= limits.fill_sectors) || active >= limits.extents as usize
-    }
-
     fn pull_ahead(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        self.close_epoch(peer);
+        self.peers[peer].close_epoch(&mut self.out);
         let view = self.view(volume, peer);
         let at = &mut self.peers[peer].volumes[volume];
         at.requests.catch_up = CatchUp::Draining;
@@ -98,7 +87,7 @@ impl Resource {
     /// may lack bits that a handshake left without a resync.
     fn announce_marks(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let mut from = 0;
-        while let Some(range) = self.next_range(volume, peer, from, u64::MAX) {
+        while let Some(range) = self.volumes[volume].next_range(&self.peers[peer], from, u64::MAX) {
             self.send_out_of_sync(volume, peer, range);
             from = range.blocks_touched().1.0;
         }
@@ -123,7 +112,7 @@ impl Resource {
         if self.view(volume, peer).conn != ConnectionState::Ahead {
             return;
         }
-        let is_idle = self.is_link_idle(volume, peer);
+        let is_idle = self.resync.is_link_idle(&self.peers[peer].volumes[volume], volume, peer);
         let now = self.out.now;
         let at = &mut self.peers[peer].volumes[volume];
         if at.requests.catch_up == CatchUp::Draining && is_idle {
@@ -136,16 +125,37 @@ impl Resource {
             self.out.needs_another_pass = true;
         }
     }
+}
 
-    fn is_link_idle(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let serves = self.resync.active_source_reads(volume, peer).next().is_some();
-        self.peers[peer].volumes[volume].requests.in_flight_sectors == 0 && !serves
-    }
-
-    pub(in crate::replica) fn ahead_deadline(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Instant> {
-        match self.peers[peer].volumes[volume].requests.catch_up {
-            CatchUp::At(due) if self.view(volume, peer).conn == ConnectionState::Ahead => Some(due),
+impl PeerVolume {
+    pub(in crate::replica) fn ahead_deadline(&self, view: View) -> Option<Instant> {
+        match self.requests.catch_up {
+            CatchUp::At(due) if view.conn == ConnectionState::Ahead => Some(due),
             _ => None,
         }
+    }
+}
+
+impl ResyncState {
+    fn is_link_idle(&self, at: &PeerVolume, volume: VolumeIndex, peer: PeerIndex) -> bool {
+        let serves = self.active_source_reads(volume, peer).next().is_some();
+        at.requests.in_flight_sectors == 0 && !serves
+    }
+}
+
+impl Peer {
+    fn may_pull_ahead(&self, view: View) -> bool {
+        use ConnectionState as C;
+        let stable = matches!(view.conn, C::Connected | C::SyncSource | C::PausedSyncS | C::VerifyS | C::VerifyT);
+        // A pending state change request refers to the state that the peer knows.
+        let is_requested = self.changes.request.is_some() || self.changes.ignores_next_reply;
+        stable && view.disk == DiskState::UpToDate && self.version() >= VERSION_MIN && !is_requested
+    }
+
+    fn is_congested(&self, local: &Volume, volume: VolumeIndex) -> bool {
+        let limits = self.settings.congestion;
+        let in_flight = self.volumes[volume].requests.in_flight_sectors;
+        let active = local.disk.as_ref().map_or(0, |disk| disk.log.pinned_count());
+        (limits.fill_sectors > 0 && in_flight >= limits.fill_sectors) || active >= limits.extents as usize
     }
 }

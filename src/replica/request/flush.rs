@@ -53,7 +53,7 @@ impl Resource {
         let mut epochs = [0; PEER_SLOTS];
         for (peer, epoch) in self.peers.indices().zip(epochs.iter_mut()) {
             let skips = Mutant::FlushSkipsClosedEpochs.active() && self.peers[peer].log.open_writes() == 0;
-            self.close_epoch(peer);
+            self.peers[peer].close_epoch(&mut self.out);
             if !Mutant::FlushSkipsPeer.active() && !skips {
                 *epoch = self.peers[peer].log.open();
             }
@@ -117,8 +117,8 @@ impl Resource {
             return;
         }
         let (local, fails, lacked_replica) = (state.local, state.fails, state.lacked_replica);
-        if self.is_multi_copy() {
-            return self.try_complete_multi_copy_flush(volume, flush);
+        if self.rules.hold_replies_for_copies() {
+            return self.try_complete_gated_flush(volume, flush);
         }
         let is_on_local_disk = local == Local::Done && self.volumes[volume].disk_state == DiskState::UpToDate;
         let awaits = |peer: PeerIndex| {
@@ -132,7 +132,8 @@ impl Resource {
             return;
         }
         // Epochs also end when their connection does, and then the peer's replica does not count.
-        let is_on_peer = self.peers.indices().any(|peer| self.is_peer_up_to_date(volume, peer));
+        let is_on_peer =
+            self.peers.indices().any(|peer| self.peers[peer].is_peer_up_to_date(self.view(volume, peer), volume));
         if !is_on_local_disk && is_on_peer && !fails && !self.volumes[volume].requests.to_retransmit.is_empty() {
             // The peer gets the writes awaiting retransmission once the handshake is done.
             return;
@@ -154,22 +155,30 @@ impl Resource {
         }
         self.volumes[volume].requests.is_missing_writes &= !state.clears_write_error;
         if saved && local == Local::Failed {
-            self.note_disk_missed_write(volume);
+            self.volumes[volume].note_disk_missed_write();
         }
         let result = if saved && !fails { Ok(Vec::new()) } else { Err(RequestError::Disk) };
         self.reply(state.id, result);
     }
 
     /// Completes a flush whose local part has ended, once every awaited copy has confirmed its epochs or is lost.
-    fn try_complete_multi_copy_flush(&mut self, volume: VolumeIndex, flush: FlushKey) {
+    fn try_complete_gated_flush(&mut self, volume: VolumeIndex, flush: FlushKey) {
         let epochs = self.volumes[volume].requests.flushes[flush].epochs;
         let awaits = |peer: PeerIndex| {
             let log = &self.peers[peer].log;
-            log.confirmed_before() < epochs[peer] && (self.is_awaited(peer) || log.has_unordered_writes())
+            log.confirmed_before() < epochs[peer]
+                && (self.rules.awaits(peer) == Some(true) || log.has_unordered_writes())
         };
         if !self.peers.indices().any(awaits) {
             let Flush { id, local, fails, .. } = self.volumes[volume].requests.flushes.remove(flush);
-            self.reply(id, if self.is_on_source(local) && !fails { Ok(Vec::new()) } else { Err(RequestError::Disk) });
+            self.reply(
+                id,
+                if (local == Local::Done || self.rules.source_peer().is_some()) && !fails {
+                    Ok(Vec::new())
+                } else {
+                    Err(RequestError::Disk)
+                },
+            );
         }
     }
 }

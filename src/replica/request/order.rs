@@ -8,7 +8,7 @@ use crate::model::ids::RequestId;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::index::{VolumeIndex, WriteKey, WriteRequestKey};
-use crate::replica::volume::Owner;
+use crate::replica::volume::{Owner, Volumes};
 
 impl Resource {
     /// Creates a piece and requests its range lock. If the piece must wait, `Resource::run_owner` continues it.
@@ -48,11 +48,6 @@ impl Resource {
         self.on_write_locked(write);
     }
 
-    pub(super) fn has_range_lock(&self, write: WriteKey) -> bool {
-        let state = &self.requests.writes[write];
-        state.held.is_some_and(|held| self.volumes[state.volume].conflicts.is_running(held))
-    }
-
     /// Restarts a write that no replica could take, now that one is reachable. It keeps its position in the range
     /// queue. The first attempt is retired when its epoch is confirmed.
     pub(super) fn restart_write(&mut self, old: WriteKey) {
@@ -64,8 +59,14 @@ impl Resource {
         self.volumes[volume].requests.writes_running -= 1;
         self.drop_conflicting_writes(old);
         let write = self.requests.writes.insert(again);
-        self.transfer_deferred_reads(old, write);
+        self.requests.transfer_deferred_reads(old, write);
         self.volumes[volume].conflicts.set_owner(held, Owner::Write(write));
         self.on_write_locked(write);
+    }
+}
+
+impl Write {
+    pub(super) fn has_range_lock(&self, volumes: &Volumes) -> bool {
+        self.held.is_some_and(|held| volumes[self.volume].conflicts.is_running(held))
     }
 }

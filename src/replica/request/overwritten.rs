@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use super::state::RequestState;
 use super::{Content, Net};
 use crate::model::mutants::Mutant;
 use crate::model::units::SECTOR_BYTES;
@@ -17,10 +18,23 @@ use crate::wire::packet::REQUEST_BYTES_MAX;
 static ZERO_SECTOR: [u8; SECTOR_BYTES as usize] = [0; SECTOR_BYTES as usize];
 
 impl Resource {
+    /// Prepares a lost peer's unconfirmed `writes` for `retransmit`, if the local disk has failed since they were sent.
+    /// One that would undo a newer write is reported as lost instead.
+    pub(super) fn update_overwritten_on_only_replica(&mut self, peer: PeerIndex, writes: &[WriteKey]) {
+        if writes.iter().any(|write| self.requests.writes[*write].is_only_on_peer(&self.volumes, peer)) {
+            let overlapping = self.requests.overlapping_acknowledged(writes);
+            for write in self.requests.update_overwritten(peer, &overlapping).unwrap_or_default() {
+                self.on_peer_result(write, peer, Net::Lost);
+            }
+        }
+    }
+}
+
+impl RequestState {
     /// The acknowledged writes in the list that overlap another acknowledged one, in the list's order.
     pub(in crate::replica) fn overlapping_acknowledged(&self, writes: &[WriteKey]) -> Vec<WriteKey> {
         let place = |key: &WriteKey| {
-            let write = &self.requests.writes[*key];
+            let write = &self.writes[*key];
             write.is_completed().then(|| ((write.volume, write.range.start), (write.volume, write.range.end()), *key))
         };
         let mut places: Vec<_> = writes.iter().filter_map(place).collect();
@@ -44,16 +58,16 @@ impl Resource {
         peer: PeerIndex,
         overlapping: &[WriteKey],
     ) -> Option<Vec<WriteKey>> {
-        if overlapping.iter().any(|key| self.requests.writes[*key].net[peer] != Net::Written) {
+        if overlapping.iter().any(|key| self.writes[*key].net[peer] != Net::Written) {
             return None;
         }
-        let contents: Vec<Content> = overlapping.iter().map(|key| self.requests.writes[*key].content.clone()).collect();
+        let contents: Vec<Content> = overlapping.iter().map(|key| self.writes[*key].content.clone()).collect();
         // What the newer writes have stored: data by sector, and ranges of zeroes, over which that data takes priority.
         let mut newer_data: BTreeMap<(VolumeIndex, u64), &[u8]> = BTreeMap::new();
         let mut newer_zeroes: Vec<(VolumeIndex, Range<u64>)> = Vec::new();
         let mut too_long = Vec::new();
         for (key, content) in overlapping.iter().zip(&contents).rev() {
-            let write = &mut self.requests.writes[*key];
+            let write = &mut self.writes[*key];
             let (volume, sectors) = (write.volume, write.range.start.0..write.range.end().0);
             if let Content::Zeroes { .. } = content {
                 newer_zeroes.push((volume, sectors.clone()));
@@ -84,16 +98,5 @@ impl Resource {
             }
         }
         Some(too_long)
-    }
-
-    /// Prepares a lost peer's unconfirmed `writes` for `retransmit`, if the local disk has failed since they were sent.
-    /// One that would undo a newer write is reported as lost instead.
-    pub(super) fn update_overwritten_on_only_replica(&mut self, peer: PeerIndex, writes: &[WriteKey]) {
-        if writes.iter().any(|write| self.is_only_on_peer(*write, peer)) {
-            let overlapping = self.overlapping_acknowledged(writes);
-            for write in self.update_overwritten(peer, &overlapping).unwrap_or_default() {
-                self.on_peer_result(write, peer, Net::Lost);
-            }
-        }
     }
 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::conflicts::Kind;
 use super::reply::Frozen;
+use super::state::RequestState;
 use super::{Local, Net, Write};
 use crate::model::ids::RequestId;
 use crate::model::state::{ConnectionState, DiskState, Role};
@@ -22,9 +23,10 @@ use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, ReadKey, ReadPieceKey, VolumeIndex, WriteKey};
+use crate::replica::peer::{Peer, Peers};
 use crate::replica::settings::ReadBalancing;
 use crate::replica::state::View;
-use crate::replica::volume::Owner;
+use crate::replica::volume::{Owner, Volume};
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, ReadReply};
 
@@ -119,22 +121,6 @@ impl Resource {
             .map_or(PIECE_BYTES, |bytes| bytes.max(32 << 10))
     }
 
-    pub(in crate::replica) fn read_volume(&self, key: ReadPieceKey) -> VolumeIndex {
-        self.requests.reads[split_key(key).0].volume
-    }
-
-    /// The number of application reads without a reply.
-    pub(in crate::replica) fn reads_pending(&self, volume: VolumeIndex) -> usize {
-        let late = self.requests.deferred_reads.iter().filter(|read| read.volume == volume).count();
-        late + self.requests.reads.iter().filter(|(_, read)| read.volume == volume).count()
-    }
-
-    /// The number of read pieces requested from the peer and still outstanding.
-    pub(in crate::replica) fn remote_pieces(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
-        let reads = self.requests.reads.iter().filter(|(_, read)| read.volume == volume);
-        reads.flat_map(|(_, read)| &read.pieces).filter(|piece| piece.state.is_requested_from(peer)).count() as u64
-    }
-
     /// True if the local disk has current data for the whole range.
     fn may_read_locally(&self, volume: VolumeIndex, range: SectorRange) -> bool {
         let state = &self.volumes[volume];
@@ -153,16 +139,6 @@ impl Resource {
         disk.bitmap.next_set(slot, first).is_none_or(|set| set >= end)
     }
 
-    fn up_to_date_peer(&self, volume: VolumeIndex) -> Option<PeerIndex> {
-        if self.is_multi_copy() {
-            return self.source_peer();
-        }
-        self.peers.indices().find(|peer| {
-            let view = self.view(volume, *peer);
-            view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate
-        })
-    }
-
     /// True if `read-balancing` sends this read to the peer although the local disk is UpToDate. The peer must have
     /// every acknowledged write: nothing in the range is out of sync or in flight.
     fn prefers_peer(&mut self, volume: VolumeIndex, range: SectorRange) -> bool {
@@ -170,7 +146,9 @@ impl Resource {
         if policy == ReadBalancing::PreferLocal || self.volumes[volume].disk_state != DiskState::UpToDate {
             return false;
         }
-        let Some(peer) = self.up_to_date_peer(volume).filter(|peer| self.peer_has_range(volume, *peer, range)) else {
+        let Some(peer) = self.up_to_date_peer(volume).filter(|peer| {
+            self.requests.peer_has_range(&self.volumes[volume], &self.peers[*peer], volume, *peer, range)
+        }) else {
             return false;
         };
         match policy {
@@ -184,25 +162,12 @@ impl Resource {
             ReadBalancing::LeastPending => {
                 let at = &self.peers[peer].volumes[volume];
                 let peer_pending = at.counters.pending_acks
-                    + self.remote_pieces(volume, peer)
+                    + self.requests.remote_pieces(volume, peer)
                     + self.resync.unconfirmed(&at.resync).ranges;
                 self.volumes[volume].in_flight as u64 > peer_pending
             }
             ReadBalancing::Striping(shift) => range.start.0 >> shift & 1 == 1,
         }
-    }
-
-    fn peer_has_range(&self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) -> bool {
-        let Some(disk) = self.volumes[volume].disk.as_ref() else { return false };
-        let (first, end) = range.blocks_touched();
-        let slot = disk.slot(self.peers[peer].settings.node_id.index());
-        let same = disk.bitmap.next_set(slot, first).is_none_or(|set| set >= end);
-        let is_in_flight = |write: &Write| {
-            write.volume == volume
-                && write.range.overlaps(range)
-                && matches!(write.net[peer], Net::Sent | Net::Accepted | Net::Retry)
-        };
-        same && !self.requests.writes.iter().any(|(_, write)| is_in_flight(write))
     }
 
     fn start_piece(&mut self, read: ReadKey, piece: usize) {
@@ -229,7 +194,7 @@ impl Resource {
                 self.requests.reads[read].pieces[piece].state = PieceState::Waiting;
                 return self.volumes[volume].requests.frozen.push(Frozen::Read(key(read, piece)));
             }
-            self.begin_remote_read(read, piece, peer);
+            self.requests.begin_remote_read(self.out.now, &mut self.peers[peer], read, piece, peer);
             let block_id = BlockId::from_u64(key(read, piece).0 as u64);
             let request = BlockRequest { sector: range.start, block_id, bytes: range.bytes() as u32 };
             return self.send(peer, Stream::Data, volume, &Packet::DataRequest(request));
@@ -241,24 +206,6 @@ impl Resource {
         }
         let error = if local_failed || remote_failed { RequestError::Disk } else { RequestError::NoData };
         self.end_piece(read, piece, Err(error));
-    }
-
-    /// Records when a read piece was requested from the peer, for `ko-count`.
-    fn begin_remote_read(&mut self, read: ReadKey, piece: usize, peer: PeerIndex) {
-        let since = self.out.now;
-        self.requests.reads[read].pieces[piece].state = PieceState::Remote { peer, since };
-        if let Some(link) = self.peers[peer].link_mut() {
-            link.begin_read(since, key(read, piece));
-        }
-    }
-
-    /// Stops the `ko-count` timer of a piece that the peer has replied to, or never will.
-    fn end_remote_read(&mut self, read: ReadKey, piece: usize) {
-        if let PieceState::Remote { peer, since } = self.requests.reads[read].pieces[piece].state
-            && let Some(link) = self.peers[peer].link_mut()
-        {
-            link.end_read(since, key(read, piece));
-        }
     }
 
     /// Retries a read piece that waited for data, on every replica that is reachable now.
@@ -288,7 +235,9 @@ impl Resource {
                 // Do not mark on a resync source: the target has no better data, and a bit that it does not know of
                 // would suppress the announcement of later writes.
                 let is_source = |view: View| view.conn > ConnectionState::Connected && view.pdsk < DiskState::UpToDate;
-                if !self.is_multi_copy() && !self.peers.indices().any(|peer| is_source(self.view(volume, peer))) {
+                if self.rules.compare_generations()
+                    && !self.peers.indices().any(|peer| is_source(self.view(volume, peer)))
+                {
                     self.mark_out_of_sync(volume, range);
                 }
                 self.on_data_error(volume, &error, Attempt::Read);
@@ -297,31 +246,26 @@ impl Resource {
         }
     }
 
-    fn remote_piece(&self, peer: PeerIndex, block_id: BlockId, sector: Sector) -> Option<(ReadKey, usize)> {
-        let key = ReadPieceKey(usize::try_from(block_id.to_u64()).ok()?);
-        let (read, piece) = split_key(key);
-        let Piece { state, range, .. } = self.requests.reads.get(read)?.pieces.get(piece)?;
-        (state.is_requested_from(peer) && range.start == sector).then_some((read, piece))
-    }
-
     pub(in crate::replica) fn on_data_reply(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
-        let Some((read, piece)) = self.remote_piece(peer, reply.block_id, reply.sector) else {
+        let Some((read, piece)) = self.requests.remote_piece(peer, reply.block_id, reply.sector) else {
             let reason = format!("unexpected reply to a read of {}", reply.sector);
             return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
         };
         let range = self.requests.reads[read].pieces[piece].range;
-        if range.bytes() != reply.payload.len() as u64 || !self.is_digest_valid(peer, &reply.digest, &reply.payload) {
+        if range.bytes() != reply.payload.len() as u64
+            || !self.peers[peer].is_digest_valid(&reply.digest, &reply.payload)
+        {
             let reason = format!("Digest integrity check FAILED: {} +{}", reply.sector, reply.payload.len());
             return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
         }
         self.peers[peer].volumes[volume].counters.sectors_received += range.sectors;
-        self.end_remote_read(read, piece);
+        self.requests.end_remote_read(&mut self.peers, read, piece);
         self.end_piece(read, piece, Ok(reply.payload));
     }
 
     pub(in crate::replica) fn on_data_refused(&mut self, _volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
-        if let Some((read, piece)) = self.remote_piece(peer, ack.block_id, ack.sector) {
-            self.end_remote_read(read, piece);
+        if let Some((read, piece)) = self.requests.remote_piece(peer, ack.block_id, ack.sector) {
+            self.requests.end_remote_read(&mut self.peers, read, piece);
             self.requests.reads[read].pieces[piece].remote_failed = true;
             self.start_piece(read, piece);
         }
@@ -339,7 +283,7 @@ impl Resource {
             })
             .collect();
         for (read, piece) in lost {
-            self.end_remote_read(read, piece);
+            self.requests.end_remote_read(&mut self.peers, read, piece);
             self.start_piece(read, piece);
         }
     }
@@ -361,8 +305,11 @@ impl Resource {
         if let Some(error) = state.failed {
             return self.reply(state.id, Err(error));
         }
-        let seen: Vec<WriteKey> =
-            state.pieces.iter().flat_map(|piece| self.writes_without_reply(state.volume, piece.range)).collect();
+        let seen: Vec<WriteKey> = state
+            .pieces
+            .iter()
+            .flat_map(|piece| self.requests.writes_without_reply(&self.volumes[state.volume], piece.range))
+            .collect();
         let bytes = state.pieces.into_iter().map(|piece| match piece.state {
             PieceState::Done(bytes) => bytes,
             PieceState::Waiting | PieceState::Local | PieceState::Remote { .. } => {
@@ -376,17 +323,6 @@ impl Resource {
                 self.requests.deferred_reads.push(DeferredRead { id: state.id, volume: state.volume, bytes, seen })
             }
         }
-    }
-
-    /// The unacknowledged local write pieces that overlap `range` and may already be on a replica.
-    fn writes_without_reply(&self, volume: VolumeIndex, range: SectorRange) -> Vec<WriteKey> {
-        let holders = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite).into_iter();
-        let writes = holders.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None });
-        writes
-            .filter(|write| {
-                self.requests.writes[*write].local != Local::Waiting || self.requests.writes[*write].is_retry
-            })
-            .collect()
     }
 
     /// Releases the reads that waited for this write piece. If it failed they fail too, since its data may be on no
@@ -404,13 +340,6 @@ impl Resource {
         }
     }
 
-    /// Makes reads that saw, or may still see, the first attempt of a restarted write wait for the new attempt.
-    pub(in crate::replica) fn transfer_deferred_reads(&mut self, old: WriteKey, new: WriteKey) {
-        self.requests.writes[new].is_retry = true;
-        let seen = self.requests.deferred_reads.iter_mut().flat_map(|read| &mut read.seen);
-        seen.filter(|seen| **seen == old).for_each(|seen| *seen = new);
-    }
-
     /// Fails all reads in progress, because the tenure has ended.
     pub(in crate::replica) fn fail_reads(&mut self) {
         // A disk read may not complete until the next tenure.
@@ -418,5 +347,81 @@ impl Resource {
         for read in std::mem::take(&mut self.requests.deferred_reads) {
             self.reply(read.id, Err(RequestError::NotPrimary));
         }
+    }
+}
+
+impl RequestState {
+    pub(in crate::replica) fn read_volume(&self, key: ReadPieceKey) -> VolumeIndex {
+        self.reads[split_key(key).0].volume
+    }
+
+    /// The number of application reads without a reply.
+    pub(in crate::replica) fn reads_pending(&self, volume: VolumeIndex) -> usize {
+        let late = self.deferred_reads.iter().filter(|read| read.volume == volume).count();
+        late + self.reads.iter().filter(|(_, read)| read.volume == volume).count()
+    }
+
+    /// The number of read pieces requested from the peer and still outstanding.
+    pub(in crate::replica) fn remote_pieces(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
+        let reads = self.reads.iter().filter(|(_, read)| read.volume == volume);
+        reads.flat_map(|(_, read)| &read.pieces).filter(|piece| piece.state.is_requested_from(peer)).count() as u64
+    }
+
+    fn peer_has_range(
+        &self,
+        local: &Volume,
+        remote: &Peer,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        range: SectorRange,
+    ) -> bool {
+        let Some(disk) = local.disk.as_ref() else { return false };
+        let (first, end) = range.blocks_touched();
+        let slot = disk.slot(remote.settings.node_id.index());
+        let same = disk.bitmap.next_set(slot, first).is_none_or(|set| set >= end);
+        let is_in_flight = |write: &Write| {
+            write.volume == volume
+                && write.range.overlaps(range)
+                && matches!(write.net[peer], Net::Sent | Net::Accepted | Net::Retry)
+        };
+        same && !self.writes.iter().any(|(_, write)| is_in_flight(write))
+    }
+
+    /// Records when a read piece was requested from the peer, for `ko-count`.
+    fn begin_remote_read(&mut self, now: Instant, remote: &mut Peer, read: ReadKey, piece: usize, peer: PeerIndex) {
+        self.reads[read].pieces[piece].state = PieceState::Remote { peer, since: now };
+        if let Some(link) = remote.link_mut() {
+            link.begin_read(now, key(read, piece));
+        }
+    }
+
+    /// Stops the `ko-count` timer of a piece that the peer has replied to, or never will.
+    fn end_remote_read(&self, peers: &mut Peers, read: ReadKey, piece: usize) {
+        if let PieceState::Remote { peer, since } = self.reads[read].pieces[piece].state
+            && let Some(link) = peers[peer].link_mut()
+        {
+            link.end_read(since, key(read, piece));
+        }
+    }
+
+    fn remote_piece(&self, peer: PeerIndex, block_id: BlockId, sector: Sector) -> Option<(ReadKey, usize)> {
+        let key = ReadPieceKey(usize::try_from(block_id.to_u64()).ok()?);
+        let (read, piece) = split_key(key);
+        let Piece { state, range, .. } = self.reads.get(read)?.pieces.get(piece)?;
+        (state.is_requested_from(peer) && range.start == sector).then_some((read, piece))
+    }
+
+    /// The unacknowledged local write pieces that overlap `range` and may already be on a replica.
+    fn writes_without_reply(&self, volume: &Volume, range: SectorRange) -> Vec<WriteKey> {
+        let holders = volume.conflicts.holders(range, Kind::LocalWrite).into_iter();
+        let writes = holders.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None });
+        writes.filter(|write| self.writes[*write].local != Local::Waiting || self.writes[*write].is_retry).collect()
+    }
+
+    /// Makes reads that saw, or may still see, the first attempt of a restarted write wait for the new attempt.
+    pub(in crate::replica) fn transfer_deferred_reads(&mut self, old: WriteKey, new: WriteKey) {
+        self.writes[new].is_retry = true;
+        let seen = self.deferred_reads.iter_mut().flat_map(|read| &mut read.seen);
+        seen.filter(|seen| **seen == old).for_each(|seen| *seen = new);
     }
 }

@@ -10,6 +10,7 @@ use crate::model::mutants::Mutant;
 use crate::replica::Resource;
 use crate::replica::action::RequestError;
 use crate::replica::index::{FlushKey, ReadPieceKey, VolumeIndex, WriteKey, WriteRequestKey};
+use crate::replica::volume::Volume;
 
 /// A request whose reply is held back until the reply gate opens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,18 +27,8 @@ impl Resource {
     pub(super) fn may_send_replies(&self, volume: VolumeIndex) -> bool {
         let has_uuid = self.volumes[volume].generations.peer_uuid_deadline.is_none()
             && !self.is_generation_due_before_resync(volume);
-        (!self.replies_await_superblock(volume) && has_uuid || Mutant::ReplyBeforeGenerationDurable.active())
+        (!self.volumes[volume].replies_await_superblock() && has_uuid || Mutant::ReplyBeforeGenerationDurable.active())
             && self.lease.gate().is_open(self.out.now)
-    }
-
-    /// True if replies wait for a superblock write that is not durable yet.
-    pub(in crate::replica) fn replies_await_superblock(&self, volume: VolumeIndex) -> bool {
-        let state = &self.volumes[volume];
-        state
-            .requests
-            .awaited_superblock
-            .zip(state.disk.as_ref())
-            .is_some_and(|(version, disk)| !disk.writer.is_durable(version))
     }
 
     /// Resumes the replies and peer writes that waited for a superblock to become durable.
@@ -57,7 +48,7 @@ impl Resource {
                 Frozen::Write(write) => {
                     self.requests.writes[write].thaw();
                     self.try_complete(write);
-                    self.retire(write);
+                    self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
                 }
                 Frozen::Flush(flush) => self.try_complete_flush(volume, flush),
                 Frozen::Read(key) => self.restart_read(key),
@@ -73,7 +64,7 @@ impl Resource {
         if request.pieces == 0 {
             let request = self.requests.write_requests.remove(parent);
             if request.is_repair {
-                return self.on_repair_written(request.id.0, request.error.is_none());
+                return self.rules.on_repair_written(&mut self.out, request.id.0, request.error.is_none());
             }
             self.reply(request.id, request.error.map_or(Ok(Vec::new()), Err));
         }
@@ -82,9 +73,21 @@ impl Resource {
     /// Replies to an application. A successful reply is held while the lease is expired, and becomes an error after the
     /// tenure.
     pub(in crate::replica) fn reply(&mut self, id: RequestId, result: Result<Vec<Bytes>, RequestError>) {
-        if matches!(result, Err(RequestError::Disk | RequestError::NoData)) && self.awaits_end_of_tenure() {
+        if matches!(result, Err(RequestError::Disk | RequestError::NoData))
+            && self.rules.awaits_end_of_tenure(&self.lease)
+        {
             return self.lease.hold_until_tenure_ends(id);
         }
         self.lease.reply(&mut self.out, self.role, id, result);
+    }
+}
+
+impl Volume {
+    /// True if replies wait for a superblock write that is not durable yet.
+    pub(in crate::replica) fn replies_await_superblock(&self) -> bool {
+        self.requests
+            .awaited_superblock
+            .zip(self.disk.as_ref())
+            .is_some_and(|(version, disk)| !disk.writer.is_durable(version))
     }
 }

@@ -16,21 +16,15 @@ use crate::model::state::DiskState;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::replica::output::Output;
+use crate::replica::volume::{Volume, Volumes};
 use crate::wire::packet::DataFlags;
 
 impl Resource {
-    /// True if an acknowledged write exists only on this peer, and is not known to be durable there.
-    pub(super) fn is_only_on_peer(&self, write: WriteKey, peer: PeerIndex) -> bool {
-        let state = &self.requests.writes[write];
-        state.is_completed()
-            && matches!(state.net[peer], Net::Sent | Net::Accepted | Net::Written)
-            && !self.is_on_current_disk(write)
-    }
-
     /// Keeps a write for retransmission if only the lost peer had it, and returns true if so. It keeps its epoch
     /// number, which prevents it from being retired.
     pub(super) fn keep_for_retransmission(&mut self, write: WriteKey, peer: PeerIndex) -> bool {
-        if !self.is_only_on_peer(write, peer) {
+        if !self.requests.writes[write].is_only_on_peer(&self.volumes, peer) {
             return false;
         }
         let Write { volume, range, .. } = self.requests.writes[write];
@@ -59,7 +53,7 @@ impl Resource {
             return self.fail_retransmissions(volume);
         }
         let writes = std::mem::take(&mut self.volumes[volume].requests.to_retransmit);
-        self.log(
+        self.out.log(
             LogLevel::Info,
             format!("retransmitting {} acknowledged writes that the peer had not confirmed", writes.len()),
         );
@@ -71,15 +65,15 @@ impl Resource {
     pub(in crate::replica) fn send_in_order(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         let mut last = None;
         for write in writes {
-            let epoch = self.remove_from_epoch(write, peer);
+            let epoch = self.requests.writes[write].remove_from_epoch(&mut self.peers[peer], peer);
             if epoch != last {
                 // A write issued after another's reply must stay ordered after it.
-                self.close_epoch(peer);
+                self.peers[peer].close_epoch(&mut self.out);
             }
             last = epoch;
             self.send_write_again(write, self.requests.writes[write].volume, peer);
         }
-        self.close_epoch(peer);
+        self.peers[peer].close_epoch(&mut self.out);
         let epoch = self.peers[peer].log.open();
         let flushes = self.volumes.iter_mut().flat_map(|volume| volume.requests.flushes.iter_mut());
         flushes.for_each(|(_, flush)| flush.wait_for(peer, epoch));
@@ -87,10 +81,10 @@ impl Resource {
 
     fn send_write_again(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex) {
         let range = self.requests.writes[write].range;
-        if self.piece_limit(volume, peer, &self.requests.writes[write].content) < range.bytes() {
+        if self.peers[peer].piece_limit(volume, &self.requests.writes[write].content) < range.bytes() {
             self.requests.writes[write].net[peer] = Net::Lost;
-            self.note_lost_write(volume);
-            return self.retire(write);
+            self.volumes[volume].note_lost_write(&mut self.out);
+            return self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
         }
         self.send_write(write, volume, peer, DataFlags::NONE);
     }
@@ -98,7 +92,7 @@ impl Resource {
     /// Drops the writes awaiting retransmission, and records that acknowledged writes may be lost.
     pub(in crate::replica) fn fail_retransmissions(&mut self, volume: VolumeIndex) {
         if !self.volumes[volume].requests.to_retransmit.is_empty() {
-            self.note_lost_write(volume);
+            self.volumes[volume].note_lost_write(&mut self.out);
             self.drop_retransmissions(volume);
         }
     }
@@ -112,20 +106,30 @@ impl Resource {
         }
         for write in writes {
             for peer in self.peers.indices() {
-                self.remove_from_epoch(write, peer);
+                self.requests.writes[write].remove_from_epoch(&mut self.peers[peer], peer);
             }
-            self.retire(write);
+            self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
         }
         self.release_frozen(volume);
         self.settle_flushes();
     }
+}
 
+impl Volume {
     /// Records that an acknowledged write may be on no disk. Every flush in progress fails, and so does the next one.
-    pub(in crate::replica) fn note_lost_write(&mut self, volume: VolumeIndex) {
-        let state = &mut self.volumes[volume];
-        state.requests.is_missing_writes = true;
-        state.requests.flushes.iter_mut().for_each(|(_, flush)| flush.fail());
-        let number = state.settings.number;
-        self.log(LogLevel::Error, format!("volume {number}: an acknowledged write may be lost"));
+    pub(in crate::replica) fn note_lost_write(&mut self, out: &mut Output) {
+        self.requests.is_missing_writes = true;
+        self.requests.flushes.iter_mut().for_each(|(_, flush)| flush.fail());
+        let number = self.settings.number;
+        out.log(LogLevel::Error, format!("volume {number}: an acknowledged write may be lost"));
+    }
+}
+
+impl Write {
+    /// True if an acknowledged write exists only on this peer, and is not known to be durable there.
+    pub(super) fn is_only_on_peer(&self, volumes: &Volumes, peer: PeerIndex) -> bool {
+        self.is_completed()
+            && matches!(self.net[peer], Net::Sent | Net::Accepted | Net::Written)
+            && !self.is_on_current_disk(volumes)
     }
 }

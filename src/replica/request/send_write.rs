@@ -8,6 +8,8 @@ use crate::model::state::DiskState;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::replica::peer::Peer;
+use crate::replica::rules::Rules;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{BlockId, Data, DataFlags, Packet, ReplicationProtocol, Trim};
 
@@ -15,36 +17,14 @@ use crate::wire::packet::{BlockId, Data, DataFlags, Packet, ReplicationProtocol,
 static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
 
 impl Resource {
-    /// How many bytes of zeroes one packet to this peer may cover.
-    pub(super) fn zero_piece_bytes(&self, volume: VolumeIndex, peer: PeerIndex, unmap: bool) -> u64 {
-        match self.zero_packet(peer, unmap) {
-            ZeroPacket::Data => u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes()),
-            ZeroPacket::Trim | ZeroPacket::Zeroes if self.has_feature(peer, Features::WSAME) => 64 << 20,
-            ZeroPacket::Trim | ZeroPacket::Zeroes => ZERO_PIECE_BYTES_OLD,
-        }
-    }
-
     /// Whether no connected peer would write a trimmed range to a thin volume as data.
     pub(crate) fn peers_stay_thin(&self) -> bool {
         self.peers.indices().all(|peer| {
             // A link has no features until its handshake has agreed on them.
-            let is_negotiated = self.has_feature(peer, Features::TRIM);
+            let is_negotiated = self.peers[peer].has_feature(Features::TRIM);
             self.peers[peer].digests.integrity.is_none()
-                && (!is_negotiated || self.has_feature(peer, Features::THIN_ZEROES))
+                && (!is_negotiated || self.peers[peer].has_feature(Features::THIN_ZEROES))
         })
-    }
-
-    /// Chooses the packet type for zeroes. Both replicas must read as zeroes afterwards, so a discard is sent as
-    /// write-zeroes with unmap. Kernel DRBD cannot accept that packet with `data-integrity-alg`, and gets data.
-    fn zero_packet(&self, peer: PeerIndex, unmap: bool) -> ZeroPacket {
-        let integrity = self.peers[peer].digests.integrity.is_some();
-        if self.has_feature(peer, Features::WZEROES) && !integrity {
-            ZeroPacket::Zeroes
-        } else if self.has_feature(peer, Features::TRIM) && unmap && !self.has_feature(peer, Features::WZEROES) {
-            ZeroPacket::Trim
-        } else {
-            ZeroPacket::Data
-        }
     }
 
     /// Sends a write in the open epoch. `order` is `DataFlags::UNORDERED` or `DataFlags::NONE`.
@@ -55,8 +35,8 @@ impl Resource {
         peer: PeerIndex,
         order: DataFlags,
     ) {
-        if self.peers[peer].log.open_writes() >= self.epoch_writes_max(peer) {
-            self.close_epoch(peer);
+        if self.peers[peer].log.open_writes() >= self.peers[peer].epoch_writes_max(&self.lease) {
+            self.peers[peer].close_epoch(&mut self.out);
         }
         let epoch = self.peers[peer].log.add(write, self.out.now);
         if order == DataFlags::UNORDERED {
@@ -73,49 +53,19 @@ impl Resource {
         at.counters.sectors_sent += range.sectors;
         at.counters.application_sectors += range.sectors;
         let flags = self.data_flags(volume, peer, fua).with(order);
-        let packet = self.write_packet(write, peer, range, content, flags, sequence);
+        let packet = self.peers[peer].write_packet(write, range, content, flags, sequence);
         self.send(peer, Stream::Data, volume, &packet);
-        self.track_until_sent(write, peer);
-    }
-
-    fn write_packet(
-        &self,
-        write: WriteKey,
-        peer: PeerIndex,
-        range: SectorRange,
-        content: Content,
-        flags: DataFlags,
-        sequence: u32,
-    ) -> Packet {
-        let block_id = BlockId::from_u64(write.0 as u64);
-        let bytes = range.bytes() as u32;
-        let payload = match content {
-            Content::Data(payload) => payload,
-            Content::Zeroes { unmap } => match self.zero_packet(peer, unmap) {
-                ZeroPacket::Data => Bytes::from_static(&ZEROES).slice(..bytes as usize),
-                ZeroPacket::Trim => {
-                    let flags = flags.with(DataFlags::DISCARD);
-                    return Packet::Trim(Trim { sector: range.start, block_id, sequence, flags, bytes });
-                }
-                ZeroPacket::Zeroes => {
-                    let flags = flags.with(DataFlags::ZEROES);
-                    let flags = if unmap { flags.with(DataFlags::DISCARD) } else { flags };
-                    return Packet::Zeroes(Trim { sector: range.start, block_id, sequence, flags, bytes });
-                }
-            },
-        };
-        let digest = self.peers[peer].digests.of_payload(self.version(peer), &payload);
-        Packet::Data(Data { sector: range.start, block_id, sequence, flags, digest, payload })
+        self.peers[peer].track_until_sent(&self.rules, write, peer);
     }
 
     fn data_flags(&self, volume: VolumeIndex, peer: PeerIndex, fua: bool) -> DataFlags {
-        let version = self.version(peer);
+        let version = self.peers[peer].version();
         let mut flags = DataFlags::NONE;
         if fua {
             flags = flags.with(DataFlags::FUA);
         }
-        if self.is_multi_copy() {
-            return if self.is_awaited(peer) { flags.with(DataFlags::SEND_WRITE_ACK) } else { flags };
+        if let Some(is_awaited) = self.rules.awaits(peer) {
+            return if is_awaited { flags.with(DataFlags::SEND_WRITE_ACK) } else { flags };
         }
         let syncing = self.view(volume, peer).conn.is_syncing();
         let ack = match self.peers[peer].settings.protocol {
@@ -136,16 +86,6 @@ impl Resource {
         flags.in_version(version)
     }
 
-    /// For protocol A, records the stream offset at which the write counts as accepted by the socket.
-    fn track_until_sent(&mut self, write: WriteKey, peer: PeerIndex) {
-        if self.peers[peer].settings.protocol != ReplicationProtocol::A || self.is_multi_copy() {
-            return;
-        }
-        if let Some(link) = self.peers[peer].link_mut() {
-            link.track_until_sent(write);
-        }
-    }
-
     pub(in crate::replica) fn on_write_sent(&mut self, write: WriteKey, peer: PeerIndex) {
         if self.requests.writes[write].net[peer] == Net::Sent {
             self.on_peer_result(write, peer, Net::Accepted);
@@ -153,9 +93,72 @@ impl Resource {
     }
 
     /// Sends P_OUT_OF_SYNC for a range that was written only locally.
-    pub(super) fn send_out_of_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
+    pub(in crate::replica) fn send_out_of_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         let packet = Packet::OutOfSync { sector: range.start, bytes: range.bytes() as u32 };
         self.send(peer, Stream::Data, volume, &packet);
+    }
+}
+
+impl Peer {
+    /// How many bytes of zeroes one packet to this peer may cover.
+    pub(super) fn zero_piece_bytes(&self, volume: VolumeIndex, unmap: bool) -> u64 {
+        match self.zero_packet(unmap) {
+            ZeroPacket::Data => u64::from(self.volumes[volume].connection.max_request_bytes()),
+            ZeroPacket::Trim | ZeroPacket::Zeroes if self.has_feature(Features::WSAME) => 64 << 20,
+            ZeroPacket::Trim | ZeroPacket::Zeroes => ZERO_PIECE_BYTES_OLD,
+        }
+    }
+
+    /// Chooses the packet type for zeroes. Both replicas must read as zeroes afterwards, so a discard is sent as
+    /// write-zeroes with unmap. Kernel DRBD cannot accept that packet with `data-integrity-alg`, and gets data.
+    fn zero_packet(&self, unmap: bool) -> ZeroPacket {
+        let integrity = self.digests.integrity.is_some();
+        if self.has_feature(Features::WZEROES) && !integrity {
+            ZeroPacket::Zeroes
+        } else if self.has_feature(Features::TRIM) && unmap && !self.has_feature(Features::WZEROES) {
+            ZeroPacket::Trim
+        } else {
+            ZeroPacket::Data
+        }
+    }
+
+    fn write_packet(
+        &self,
+        write: WriteKey,
+        range: SectorRange,
+        content: Content,
+        flags: DataFlags,
+        sequence: u32,
+    ) -> Packet {
+        let block_id = BlockId::from_u64(write.0 as u64);
+        let bytes = range.bytes() as u32;
+        let payload = match content {
+            Content::Data(payload) => payload,
+            Content::Zeroes { unmap } => match self.zero_packet(unmap) {
+                ZeroPacket::Data => Bytes::from_static(&ZEROES).slice(..bytes as usize),
+                ZeroPacket::Trim => {
+                    let flags = flags.with(DataFlags::DISCARD);
+                    return Packet::Trim(Trim { sector: range.start, block_id, sequence, flags, bytes });
+                }
+                ZeroPacket::Zeroes => {
+                    let flags = flags.with(DataFlags::ZEROES);
+                    let flags = if unmap { flags.with(DataFlags::DISCARD) } else { flags };
+                    return Packet::Zeroes(Trim { sector: range.start, block_id, sequence, flags, bytes });
+                }
+            },
+        };
+        let digest = self.digests.of_payload(self.version(), &payload);
+        Packet::Data(Data { sector: range.start, block_id, sequence, flags, digest, payload })
+    }
+
+    /// For protocol A, records the stream offset at which the write counts as accepted by the socket.
+    fn track_until_sent(&mut self, rules: &Rules, write: WriteKey, peer: PeerIndex) {
+        if self.settings.protocol != ReplicationProtocol::A || rules.awaits(peer).is_some() {
+            return;
+        }
+        if let Some(link) = self.link_mut() {
+            link.track_until_sent(write);
+        }
     }
 }
 

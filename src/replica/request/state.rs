@@ -27,7 +27,7 @@ pub(in crate::replica) struct VolumeRequests {
     /// Requests that may not begin now, oldest first.
     pub(in crate::replica) blocked: VecDeque<Request>,
     /// Admitted writes that are not submitted yet, because a handshake or a resync start forbids it.
-    pub(super) postponed: Vec<WriteKey>,
+    pub(in crate::replica) postponed: Vec<WriteKey>,
     /// Requests whose reply waits for a new generation or the reply gate, oldest first.
     pub(in crate::replica) frozen: Vec<Frozen>,
     /// The superblock version that must be durable before any reply is sent.

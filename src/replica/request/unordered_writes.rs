@@ -23,8 +23,10 @@ use std::time::Duration;
 
 use crate::model::mutants::Mutant;
 use crate::model::state::{DiskState, Role};
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::output::Output;
+use crate::replica::peer::{Peer, Peers};
+use crate::replica::rules::Rules;
+use crate::replica::volume::Volume;
 use crate::wire::framing::Features;
 use crate::wire::packet::ReplicationProtocol;
 
@@ -37,52 +39,53 @@ const EPOCH_PAGES_MAX: u32 = 8192;
 /// flush and the client slows down.
 const FULL_EPOCHS_MAX: u64 = 4;
 
-impl Resource {
-    /// True if the link and the settings allow unordered writes to this peer. Two Primaries resolve their conflicts
-    /// epoch by epoch, so they send none.
-    pub(super) fn allows_unordered_writes(&self, peer: PeerIndex) -> bool {
-        let state = &self.peers[peer];
-        (state.settings.protocol == ReplicationProtocol::C || Mutant::UnorderedWritesInEveryProtocol.active())
-            && !state.settings.barrier_delay.is_zero()
-            && state.role != Role::Primary
-            && self.has_feature(peer, Features::UNORDERED_WRITES)
-    }
-
-    /// True if the volume's next new write is sent as unordered. A write that only the peer gets is not: it is
-    /// retransmitted until it is confirmed, so the peer must confirm it before it acknowledges a later one.
-    pub(in crate::replica) fn may_send_unordered(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        self.allows_unordered_writes(peer)
-            && (self.volumes[volume].disk_state == DiskState::UpToDate || self.is_multi_copy())
-            && self.peers[peer].log.pages() < FULL_EPOCHS_MAX * self.epoch_pages_max(peer)
-    }
-
-    /// Closes the open epoch if it is full, and otherwise schedules that. One of its writes has just been completed on
-    /// both disks.
-    pub(super) fn extend_epoch(&mut self, peer: PeerIndex) {
-        if self.peers[peer].log.open_pages() >= self.epoch_pages_max(peer) {
-            return self.close_epoch(peer);
-        }
-        let (now, state) = (self.out.now, &mut self.peers[peer]);
-        // The peer must confirm the epoch within `timeout` of its first write, if `ko-count` is 1.
-        let age_max = EPOCH_AGE_MAX.min(state.settings.timeout / 4);
-        state.log.close_by(state.log.open_since().unwrap_or(now) + age_max);
-        state.log.close_if_idle_by(now + state.settings.barrier_delay);
-    }
-
+impl Peers {
     /// Closes the open epochs if they pin much of an activity log in which a write waits for a slot. The slots are then
     /// free again before the rest run out. Called after each event.
-    pub(super) fn close_epochs_for_log_slots(&mut self, volume: VolumeIndex) {
-        let log = self.volumes[volume].disk.as_ref().map(|disk| &disk.log);
+    pub(super) fn close_epochs_for_log_slots(&mut self, out: &mut Output, volume: &Volume) {
+        let log = volume.disk.as_ref().map(|disk| &disk.log);
         if log.is_some_and(|log| log.waiting_count() > 0 && log.is_half_pinned()) {
-            for peer in self.peers.indices() {
-                if self.allows_unordered_writes(peer) && !self.peers[peer].log.awaits_confirmation() {
-                    self.close_epoch(peer);
+            for peer in self.indices() {
+                if self[peer].allows_unordered_writes() && !self[peer].log.awaits_confirmation() {
+                    self[peer].close_epoch(out);
                 }
             }
         }
     }
+}
 
-    fn epoch_pages_max(&self, peer: PeerIndex) -> u64 {
-        self.peers[peer].settings.buffers_max.min(EPOCH_PAGES_MAX).into()
+impl Peer {
+    /// True if the link and the settings allow unordered writes to this peer. Two Primaries resolve their conflicts
+    /// epoch by epoch, so they send none.
+    pub(super) fn allows_unordered_writes(&self) -> bool {
+        (self.settings.protocol == ReplicationProtocol::C || Mutant::UnorderedWritesInEveryProtocol.active())
+            && !self.settings.barrier_delay.is_zero()
+            && self.role != Role::Primary
+            && self.has_feature(Features::UNORDERED_WRITES)
+    }
+
+    /// True if the volume's next new write is sent as unordered. A write that only the peer gets is not: it is
+    /// retransmitted until it is confirmed, so the peer must confirm it before it acknowledges a later one.
+    pub(in crate::replica) fn may_send_unordered(&self, rules: &Rules, volume: &Volume) -> bool {
+        self.allows_unordered_writes()
+            && (volume.disk_state == DiskState::UpToDate || rules.hold_replies_for_copies())
+            && self.log.pages() < FULL_EPOCHS_MAX * self.epoch_pages_max()
+    }
+
+    /// Closes the open epoch if it is full, and otherwise schedules that. One of its writes has just been completed on
+    /// both disks.
+    pub(super) fn extend_epoch(&mut self, out: &mut Output) {
+        if self.log.open_pages() >= self.epoch_pages_max() {
+            return self.close_epoch(out);
+        }
+        let now = out.now;
+        // The peer must confirm the epoch within `timeout` of its first write, if `ko-count` is 1.
+        let age_max = EPOCH_AGE_MAX.min(self.settings.timeout / 4);
+        self.log.close_by(self.log.open_since().unwrap_or(now) + age_max);
+        self.log.close_if_idle_by(now + self.settings.barrier_delay);
+    }
+
+    fn epoch_pages_max(&self) -> u64 {
+        self.settings.buffers_max.min(EPOCH_PAGES_MAX).into()
     }
 }

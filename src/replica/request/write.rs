@@ -96,7 +96,7 @@ pub(in crate::replica) struct Write {
     pub(in crate::replica) stage: Stage,
     /// True if no up-to-date replica could take the write, or the one that had it was lost. It is restarted unless the
     /// local disk has it.
-    pub(super) lacked_replica: bool,
+    pub(in crate::replica) lacked_replica: bool,
     /// True if this is a retry, so an earlier attempt may be on a disk.
     pub(super) is_retry: bool,
     /// The resync target that already has this write. Its bits are cleared once the local write is done.

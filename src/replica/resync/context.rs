@@ -65,7 +65,10 @@ pub(in crate::replica) struct Facts {
     pub(in crate::replica) is_detaching: bool,
     /// The node whose bitmap slot the resync uses: the peer, or the source copy of a diskless Primary.
     pub(in crate::replica) slot_node: NodeId,
-    pub(in crate::replica) is_multi_copy: bool,
+    /// False if `csums-alg` has no effect.
+    pub(in crate::replica) may_compare_checksums: bool,
+    /// True if a source releases a range when its data is sent, and not when that is acknowledged.
+    pub(in crate::replica) unlocks_when_sent: bool,
     /// True if the target is a required copy. Replies wait for it, so the resync does not yield to applications.
     pub(in crate::replica) is_catch_up: bool,
     /// True if this node is a diskless Primary, which reads resync data from its source copy.

@@ -254,7 +254,7 @@ impl Syncer<'_> {
             context.send(&packed.map_or(Packet::ResyncDataReply(reply), Packet::PackedResyncDataReply));
         }
         self.shared.source_reads[key].stage = Stage::Sent(context.out.now);
-        if let Some(held) = self.shared.source_reads[key].held.take_if(|_| context.facts.is_multi_copy) {
+        if let Some(held) = self.shared.source_reads[key].held.take_if(|_| context.facts.unlocks_when_sent) {
             context.locks.release(held);
         }
         if Mutant::ClearBitBeforeAck.active() {

@@ -121,7 +121,7 @@ impl Context<'_> {
     /// True if resync requests carry checksums, so that the source skips equal blocks.
     pub(super) fn compares_checksums(&self) -> bool {
         self.digests.csums.is_some()
-            && !self.facts.is_multi_copy
+            && self.facts.may_compare_checksums
             && self.facts.version >= VERSION_OF_CHECKSUMS
             && (self.facts.has_crashed_primary || !self.peer_settings.csums_after_crash_only)
     }

@@ -13,6 +13,7 @@ use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::attach::SizeConflict;
 use crate::replica::event::DeviceFacts;
 use crate::replica::index::VolumeIndex;
+use crate::replica::volume::Volume;
 
 impl Resource {
     pub(in crate::replica) fn begin_attach(&mut self, command: CommandId, volume: VolumeIndex, facts: DeviceFacts) {
@@ -36,26 +37,16 @@ impl Resource {
         let Some(command) = self.volumes[volume].backing.take_attach() else { return };
         // Refuse writes for the previous disk first: the peer must mark them out of sync before the disks are compared.
         let has_peer_writes = self.receiver.has_writes_on(volume);
-        if self.is_multi_copy() && !has_peer_writes {
-            return self.finish_copy_attach(command, volume);
-        }
-        if self.peers.indices().any(|peer| self.is_in_handshake(peer))
-            || self.must_delay_comparison()
-            || has_peer_writes
-        {
+        let is_comparing = self.peers.indices().any(|peer| self.is_in_handshake(peer))
+            || self.peers.must_delay_comparison(self.role, &self.lease);
+        if has_peer_writes || is_comparing && self.rules.compare_generations() {
             return self.volumes[volume].backing.defer_attach(command);
         }
-        let from_metadata = self.disk_state_from_metadata(volume);
-        self.volumes[volume].backing.accept_disk(self.out.now, from_metadata);
-        if let Err(refusal) = self.check_attached_disk(volume, from_metadata) {
-            return self.run_backing(volume, |backing, cx| backing.fail_attach(cx, command, refusal));
-        }
-        self.announce_attached_disk(volume, from_metadata);
-        self.reply_to_command(command, Ok(()));
+        self.use_attached_disk(command, volume);
     }
 
     /// The best disk state that the superblock's flags and this node's knowledge of the peer justify.
-    fn disk_state_from_metadata(&mut self, volume: VolumeIndex) -> DiskState {
+    pub(in crate::replica) fn disk_state_from_metadata(&mut self, volume: VolumeIndex) -> DiskState {
         let flags = self.volumes[volume].disk.as_ref().expect("attached").superblock.flags;
         match (flags.contains(DeviceFlags::CONSISTENT), flags.contains(DeviceFlags::WAS_UP_TO_DATE)) {
             (false, _) => DiskState::Inconsistent,
@@ -65,24 +56,30 @@ impl Resource {
                 DiskState::Outdated
             }
             (true, true) if self.role == Role::Secondary && self.is_known_stale(volume) => {
-                self.log_stale_disk(volume);
+                self.peers.log_stale_disk(&mut self.out, &self.volumes[volume]);
                 DiskState::Outdated
             }
             // With fencing, the fence handler decides whether this disk is current, unless the peer's is known to be
             // outdated.
-            (true, true) if self.needs_fence(volume) => DiskState::Consistent,
+            (true, true) if self.peers.needs_fence(self.role, &self.lease, &self.volumes[volume]) => {
+                DiskState::Consistent
+            }
             (true, true) => DiskState::UpToDate,
         }
     }
 
     /// Refuses a disk that is too old or too small, and otherwise gives it the size of the replicated device.
-    fn check_attached_disk(&mut self, volume: VolumeIndex, from_metadata: DiskState) -> Result<(), Refusal> {
+    pub(in crate::replica) fn check_attached_disk(
+        &mut self,
+        volume: VolumeIndex,
+        from_metadata: DiskState,
+    ) -> Result<(), Refusal> {
         let reachable = self.peers.indices().any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
         // The peer's disk, or its record of that disk, decides whether a Consistent one is current.
         let is_asked = from_metadata == DiskState::Consistent && self.is_connected_with_records(volume);
         if self.role == Role::Primary && !reachable && from_metadata < DiskState::UpToDate && !is_asked {
             // Applications would read, and overwrite, data that is known to be old.
-            return Err(self.refuse_old_disk_of_primary(volume));
+            return Err(self.volumes[volume].refuse_old_disk_of_primary(&self.settings));
         }
         self.check_data_is_current(volume)?;
         loop {
@@ -98,9 +95,9 @@ impl Resource {
     }
 
     /// Sets the state of the attached disk, and offers it to connected peers for comparison.
-    fn announce_attached_disk(&mut self, volume: VolumeIndex, from_metadata: DiskState) {
+    pub(in crate::replica) fn announce_attached_disk(&mut self, volume: VolumeIndex, from_metadata: DiskState) {
         for peer in self.peers.indices() {
-            let index = self.generation_index(volume, peer);
+            let index = self.volumes[volume].generation_index(&self.peers[peer]);
             let disk = self.volumes[volume].disk.as_ref().expect("attached");
             let may_be_done = generation::resync_may_have_ended(&disk.superblock.generations, index);
             let is_alone = self.view(volume, peer).conn < ConnectionState::Connected;
@@ -126,11 +123,11 @@ impl Resource {
     pub(in crate::replica) fn on_attach_failed(&mut self, volume: VolumeIndex, command: CommandId, refusal: Refusal) {
         self.set_disk_state(volume, DiskState::Failed);
         self.release_if_drained(volume);
-        self.reply_to_command(command, Err(refusal));
+        self.out.reply_to_command(command, Err(refusal));
     }
 
     /// Refuses to attach a disk on a diskless Primary if it is older than the data that applications have seen.
-    pub(super) fn check_data_is_current(&self, volume: VolumeIndex) -> Result<(), Refusal> {
+    pub(in crate::replica) fn check_data_is_current(&self, volume: VolumeIndex) -> Result<(), Refusal> {
         let connected = self.peers.indices().any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
         if connected || !self.may_lack_exposed_data(volume) || self.may_compare_with_stale_peer(volume) {
             return Ok(());
@@ -156,10 +153,12 @@ impl Resource {
             && !self.peers.indices().any(|peer| self.is_proven_current(volume, peer));
         self.role == Role::Primary && (other || may_lack || self.is_known_stale(volume))
     }
+}
 
+impl Volume {
     /// Refuses with `IsDiskless` if the volume has no disk.
-    pub(in crate::replica) fn refuse_without_disk(&self, volume: VolumeIndex) -> Result<(), Refusal> {
-        if self.volumes[volume].disk.is_none() {
+    pub(in crate::replica) fn refuse_without_disk(&self) -> Result<(), Refusal> {
+        if self.disk.is_none() {
             return Err(StateRefusal::IsDiskless.into());
         }
         Ok(())

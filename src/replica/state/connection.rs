@@ -5,16 +5,16 @@
 use std::time::Duration;
 
 use super::promotion::Promotion;
-use crate::control::causes::DetachCause;
-use crate::model::member::Incarnation;
-use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::model::ids::Ticket;
+use crate::model::state::{ConnectionState, Role};
 use crate::replica::Resource;
 use crate::replica::action::{Closing, LogLevel};
 use crate::replica::connection::reason::DisconnectReason;
 use crate::replica::connection::{Failure, RECONNECT_PAUSE};
-use crate::replica::disk::io::Pending;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::peer::PeerVolume;
+use crate::replica::disk::io::{Pending, Ticketed};
+use crate::replica::index::{KeyedSlab, PeerIndex};
+use crate::replica::output::Output;
+use crate::replica::peer::{Peer, PeerVolume};
 use crate::replica::volume::Volume;
 use crate::wire::framing::{Features, Stream};
 
@@ -22,7 +22,7 @@ use crate::wire::framing::{Features, Stream};
 impl Resource {
     /// Starts connecting to the peer, with the first dial after `pause`.
     pub(in crate::replica) fn start_connecting(&mut self, peer: PeerIndex, pause: Duration) {
-        self.stop_listening(peer);
+        self.peers[peer].stop_listening(&mut self.out, peer);
         let state = &mut self.peers[peer];
         if state.connection.parked().is_some() {
             state.connection.close(&mut self.out, peer, Closing::AtOnce);
@@ -57,22 +57,12 @@ impl Resource {
         // A peer being removed from the in-sync set may reconnect only after that is committed. It then finds a newer
         // generation.
         let may_return = !self.lease.awaits_manager() || self.peers[peer].kept.is_some();
-        self.is_drained(peer)
-            && self.resync_is_drained(peer)
+        self.receiver.is_drained(&self.peers[peer], peer)
+            && self.pending.resync_is_drained(peer)
             && self.volumes.iter().all(Volume::superblock_is_durable)
             && self.commands.promotion.as_ref().is_none_or(Promotion::is_fencing)
             && may_return
             && self.lease.allows_connection(peer)
-    }
-
-    /// True if no flush or checksum from the previous connection's resync is in flight. Its completion would be
-    /// attributed to the next resync.
-    fn resync_is_drained(&self, peer: PeerIndex) -> bool {
-        !self.pending.iter().any(|(_, ticketed)| match &ticketed.pending {
-            Pending::TargetFlush(_, of, _) => *of == peer,
-            Pending::TargetChecksum(..) => true,
-            _ => false,
-        })
     }
 
     fn open_link(&mut self, peer: PeerIndex) {
@@ -91,10 +81,10 @@ impl Resource {
 
     /// True while the handshake compares the nodes' states. No request may change the role or a disk meanwhile.
     pub(in crate::replica) fn is_in_handshake(&self, peer: PeerIndex) -> bool {
-        !self.is_multi_copy()
+        self.rules.compare_generations()
             && self.volumes.indices().any(|volume| {
                 self.view(volume, peer).conn == ConnectionState::WfReportParams
-                    && !self.is_unknown_to_peer(volume, peer)
+                    && !self.peers[peer].is_unknown_to_peer(self.out.now, volume)
             })
     }
 }
@@ -107,7 +97,7 @@ impl Resource {
             Failure::Transient(state, reason) => self.lose_connection(peer, state, reason),
             Failure::Refused(reason) => self.refuse_remote(peer, reason),
             // Each host applies a new copy set at its own time, and no operator reconnects afterwards.
-            Failure::OptionMismatch(reason) if self.is_multi_copy() => self.disconnect_and_retry(peer, reason),
+            Failure::OptionMismatch(reason) if self.rules.follow_view() => self.disconnect_and_retry(peer, reason),
             Failure::OptionMismatch(reason) => self.refuse_options(peer, reason),
             Failure::Fatal(reason) => self.stand_alone(peer, reason),
         }
@@ -130,7 +120,7 @@ impl Resource {
             _ if self.peers[peer].connection.probation.fault().is_some() => LogLevel::Debug,
             _ => LogLevel::Warn,
         };
-        self.log(level, format!("connection to {name}: {reason}"));
+        self.out.log(level, format!("connection to {name}: {reason}"));
         self.end_link(peer, state);
         self.peers[peer].connection.record_loss(reason);
         self.reconnect(peer, RECONNECT_PAUSE);
@@ -141,7 +131,7 @@ impl Resource {
     /// the data stream.
     pub(in crate::replica) fn stand_alone(&mut self, peer: PeerIndex, reason: impl Into<DisconnectReason>) {
         let (name, reason) = (&self.peers[peer].settings.name, reason.into());
-        self.log(LogLevel::Error, format!("connection to {name}: {reason}"));
+        self.out.log(LogLevel::Error, format!("connection to {name}: {reason}"));
         self.close_link(peer, ConnectionState::Disconnecting, Closing::Lingering);
         self.peers[peer].connection.forget_loss();
         self.peers[peer].connection.record_loss(reason);
@@ -150,16 +140,11 @@ impl Resource {
     /// Goes StandAlone, but accepts resolution connections so that an operator on either node can resolve the split
     /// brain.
     pub(in crate::replica) fn stand_alone_and_listen(&mut self, peer: PeerIndex, reason: impl Into<DisconnectReason>) {
-        let supports_resolution = self.has_feature(peer, Features::WORDS);
+        let supports_resolution = self.peers[peer].has_feature(Features::WORDS);
         self.stand_alone(peer, reason);
         if supports_resolution && !self.going_down {
             self.peers[peer].split_brain.listen();
         }
-    }
-
-    /// Accepts no more resolution connections from the peer.
-    pub(in crate::replica) fn stop_listening(&mut self, peer: PeerIndex) {
-        self.peers[peer].split_brain.stop_listening(&mut self.out, peer);
     }
 
     /// Like `stand_alone`, but keeps reconnecting if the remote end has not authenticated yet, so that an unknown host
@@ -185,7 +170,7 @@ impl Resource {
         let name = self.peers[peer].settings.name.clone();
         let message =
             format!("connection to {name}: reconnecting, because the options changed and the peer may change them too");
-        self.log(LogLevel::Info, message);
+        self.out.log(LogLevel::Info, message);
         self.start_connecting(peer, pause);
     }
 
@@ -198,9 +183,9 @@ impl Resource {
     }
 
     pub(in crate::replica) fn close_link(&mut self, peer: PeerIndex, state: ConnectionState, how: Closing) {
-        self.stop_listening(peer);
+        self.peers[peer].stop_listening(&mut self.out, peer);
         if self.peers[peer].link().is_some_and(|link| link.is_up()) {
-            let is_dual_primary = self.may_write_concurrently(peer);
+            let is_dual_primary = self.peers[peer].may_write_concurrently(&self.lease);
             for (at, volume) in self.peers[peer].volumes.iter_mut().zip(self.volumes.iter()) {
                 // A connection too short to learn the peer's role changes nothing for writes still awaiting
                 // retransmission.
@@ -226,51 +211,10 @@ impl Resource {
         self.set_connection(peer, ConnectionState::WfConnection);
     }
 
-    /// Abandons all work in flight on an ended link, after the new state and any I/O freeze are in effect. `incarnation` is
-    /// the peer's incarnation, if it was in sync.
-    fn on_link_ended(&mut self, peer: PeerIndex, was_connected: bool, incarnation: Option<Incarnation>) {
-        self.peers[peer].role = Role::Unknown;
-        if self.is_multi_copy() {
-            return self.on_copy_link_ended(peer);
-        }
-        for volume in self.volumes.indices() {
-            self.end_negotiation(volume);
-        }
-        self.on_unconfirmed_writes_lost(peer, incarnation);
-        self.restart_remote_reads(peer);
-        self.orphan_peer_writes(peer);
-        self.requeue_blocking_writes();
-        for volume in self.volumes.indices() {
-            self.peers[peer].volumes[volume].forget_connection();
-            self.abort_resync(volume, peer);
-            self.stop_waiting_for_peer_uuid(volume);
-        }
-        self.outdate_stale_disks();
-        self.abort_change_request(peer);
-        self.abort_resizes(peer);
-        if was_connected {
-            self.fence_lost_peer(peer);
-        }
-    }
-
-    /// Resolves a Negotiating disk after the connection is lost. Its state comes from its own metadata, unless it
-    /// missed writes.
-    fn end_negotiation(&mut self, volume: VolumeIndex) {
-        if self.volumes[volume].disk_state != DiskState::Negotiating {
-            return;
-        }
-        if let Err(refusal) = self.check_data_is_current(volume) {
-            self.volumes[volume].backing.set_detach_reason(DetachCause::Other, refusal.sentence);
-            return self.fail_disk(volume);
-        }
-        let best = if self.is_known_stale(volume) { DiskState::Outdated } else { DiskState::UpToDate };
-        self.set_disk_state(volume, self.volumes[volume].backing.metadata_disk_state().min(best));
-    }
-
     /// Forces a reconnect, for example because the disk lost cached peer writes. On a Primary, I/O waits for it.
     pub(in crate::replica) fn force_reconnect(&mut self, peer: PeerIndex, reason: &str) {
         if self.role == Role::Primary {
-            self.connection.begin_rejoin(self.out.now, self.may_write_concurrently(peer));
+            self.connection.begin_rejoin(self.out.now, self.peers[peer].may_write_concurrently(&self.lease));
         }
         self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
     }
@@ -282,8 +226,27 @@ impl Resource {
         }
         if self.suspended_no_data && !self.settings.suspend_without_data {
             self.suspended_no_data = false;
-            self.log(LogLevel::Error, "the disk has failed, and the peer has not come back: I/O fails");
+            self.out.log(LogLevel::Error, "the disk has failed, and the peer has not come back: I/O fails");
             self.volumes.indices().for_each(|volume| self.release_frozen(volume));
         }
+    }
+}
+
+impl Peer {
+    /// Accepts no more resolution connections from the peer.
+    pub(in crate::replica) fn stop_listening(&mut self, out: &mut Output, peer: PeerIndex) {
+        self.split_brain.stop_listening(out, peer);
+    }
+}
+
+impl KeyedSlab<Ticket, Ticketed> {
+    /// True if no flush or checksum from the previous connection's resync is in flight. Its completion would be
+    /// attributed to the next resync.
+    fn resync_is_drained(&self, peer: PeerIndex) -> bool {
+        !self.iter().any(|(_, ticketed)| match &ticketed.pending {
+            Pending::TargetFlush(_, of, _) => *of == peer,
+            Pending::TargetChecksum(..) => true,
+            _ => false,
+        })
     }
 }

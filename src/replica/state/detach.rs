@@ -13,7 +13,7 @@ use crate::replica::admin::handler::Handler;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::attached::Disk;
 use crate::replica::disk::detach::DetachStep;
-use crate::replica::disk::error::{Attempt, ErrorAction, ErrorFacts, error_action};
+use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Ticketed;
 use crate::replica::disk::state::Backing;
 use crate::replica::disk::store::Damage;
@@ -27,7 +27,7 @@ use crate::replica::settings::OnIoError;
 impl Resource {
     /// Fails the disk after a failed metadata operation, regardless of `on-io-error`.
     pub(in crate::replica) fn on_metadata_error(&mut self, volume: VolumeIndex, error: &DiskError) {
-        self.log(LogLevel::Error, format!("metadata: {error}"));
+        self.out.log(LogLevel::Error, format!("metadata: {error}"));
         // Metadata writes include a flush of the data, so data may be lost too.
         self.fail_disk_with_lost_writes(volume);
     }
@@ -35,9 +35,9 @@ impl Resource {
     /// Fails the disk whatever `on-io-error` says: a truncated file that grows again reads as zeroes without an error.
     pub(in crate::replica) fn on_store_damaged(&mut self, volume: VolumeIndex, damage: &Damage) {
         let number = self.volumes[volume].settings.number;
-        self.log(LogLevel::Error, format!("volume {number}: {}", damage.reason));
+        self.out.log(LogLevel::Error, format!("volume {number}: {}", damage.reason));
         if damage.metadata_is_intact {
-            self.peers.indices().for_each(|peer| self.set_full_sync_flag(volume, peer));
+            self.peers.indices().for_each(|peer| self.volumes[volume].set_full_sync_flag(&self.peers[peer]));
             self.local_disk(volume).record_damage();
         }
         self.fail_disk_with_lost_writes(volume);
@@ -68,7 +68,8 @@ impl Resource {
     /// or after a reattach, and later successful flushes must not hide the loss. If the peer has good data, this disk
     /// is outdated and does not serve without it.
     fn record_lost_cached_writes(&mut self, volume: VolumeIndex) {
-        let is_alone = !self.peers.indices().any(|peer| self.is_peer_up_to_date(volume, peer));
+        let is_alone =
+            !self.peers.indices().any(|peer| self.peers[peer].is_peer_up_to_date(self.view(volume, peer), volume));
         let state = &mut self.volumes[volume];
         if self.role != Role::Primary || state.requests.writes_flushed >= state.requests.writes_cached {
             return;
@@ -76,7 +77,7 @@ impl Resource {
         if is_alone {
             // Report the loss only once.
             state.requests.writes_flushed = state.requests.writes_cached;
-            self.note_lost_write(volume);
+            self.volumes[volume].note_lost_write(&mut self.out);
         } else {
             state.generations.disk_missed_writes = true;
         }
@@ -102,38 +103,6 @@ impl Resource {
             .indices()
             .filter(|peer| sends(peer) || self.view(volume, *peer).conn == ConnectionState::Ahead)
             .collect()
-    }
-
-    fn apply_error_policy(&mut self, volume: VolumeIndex, error: &DiskError, attempt: Attempt) {
-        let number = self.volumes[volume].settings.number;
-        if !self.volumes[volume].backing.may_return() {
-            self.log(LogLevel::Error, format!("volume {number}: local {error}"));
-        }
-        if self.is_multi_copy() {
-            return self.apply_multi_copy_error_policy(volume, attempt);
-        }
-        let is_resync_source = self.peers.indices().any(|peer| {
-            use ConnectionState as C;
-            let conn = self.view(volume, peer).conn;
-            matches!(conn, C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS)
-                || self.is_invalidate_remote_pending(volume, peer)
-        });
-        let facts = ErrorFacts {
-            is_up_to_date: self.volumes[volume].disk_state == DiskState::UpToDate,
-            is_resync_source,
-            has_good_peer: self.peers.indices().any(|peer| self.is_peer_up_to_date(volume, peer)),
-            peer_lacks_writes: self.has_generation_unknown_to_peer(volume),
-            is_managed: self.lease.gate().is_managed(),
-        };
-        match error_action(self.volumes[volume].settings.on_io_error, attempt, facts) {
-            ErrorAction::Detach => self.fail_disk(volume),
-            ErrorAction::MarkInconsistent => {
-                self.set_disk_state(volume, DiskState::Inconsistent);
-                // Acknowledge writes that only the peer has once the local superblock says Inconsistent.
-                self.volumes[volume].requests.awaited_superblock = self.superblock_changed(volume);
-            }
-            ErrorAction::Keep => {}
-        }
     }
 }
 
@@ -219,7 +188,7 @@ impl Resource {
                 ConfigurationRefusal::MetadataUnreadable,
                 "the disk failed while it was being attached",
             );
-            self.reply_to_command(command, Err(refusal));
+            self.out.reply_to_command(command, Err(refusal));
             self.volumes[volume].disk = None;
             self.set_disk_state(volume, DiskState::Failed);
             return self.release_if_drained(volume);
@@ -239,7 +208,7 @@ impl Resource {
             // The handler often halts the node, which a disk without an I/O error does not justify.
             let state = &self.volumes[volume];
             if state.settings.on_io_error == OnIoError::CallHandler && !state.backing.may_return() {
-                self.run_handler(Handler::LocalIoError, Some(volume), None);
+                self.commands.run_handler(&mut self.out, &self.settings, Handler::LocalIoError, Some(volume), None);
             }
             self.set_disk_state(volume, DiskState::Failed);
             self.volumes[volume].requests.awaited_superblock = None;
@@ -316,13 +285,13 @@ impl Resource {
         self.set_disk_state(volume, DiskState::Diskless);
         self.on_disk_released(volume);
         for then in waiters {
-            self.continue_without_disk(then);
+            self.commands.continue_without_disk(&mut self.out, then);
         }
     }
 
     /// Aborts or resumes all work that still depended on a disk that is now closed.
     fn on_disk_released(&mut self, volume: VolumeIndex) {
-        self.on_disk_lost_during_promotion(volume);
+        self.commands.on_disk_lost_during_promotion(&mut self.out, self.role, &mut self.volumes[volume], volume);
         self.abort_activity_log_waits(volume);
         self.release_frozen(volume);
         self.open_peer_write_gate(volume);

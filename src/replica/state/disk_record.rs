@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
+use super::View;
 use crate::generation::{Outcome, Strategy, Tuple, Verdict};
 use crate::metadata::disk_record::{DifferenceState, DiskRecord, DiskVersion};
 use crate::model::generation_id::GenerationId;
@@ -18,10 +19,13 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::disk::io::LocalDisk;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::lease::state::LeaseState;
 use crate::replica::output::Output;
+use crate::replica::peer::Peer;
 use crate::replica::rules::pair::stale_disk::{self, DiskSide, Staleness};
 use crate::replica::rules::pair::verify::is_verify;
 use crate::replica::settings::Settings;
+use crate::replica::volume::{Volume, Volumes};
 use crate::wire::extension::{Extension, RecordMessage};
 
 /// The least time between two raises of the counter. The bitmap write-back timer wakes the machine every 2 s, so the counter
@@ -160,9 +164,15 @@ impl Resource {
     }
 
     fn send_record_message(&mut self, volume: VolumeIndex, peer: PeerIndex, is_update: bool) {
-        let Some(message) = self.record_message(volume, peer).filter(|_| self.has_extension(peer)) else { return };
+        let Some(message) = self.record_message(volume, peer).filter(|_| self.peers[peer].has_extension()) else {
+            return;
+        };
         self.peers[peer].volumes[volume].handshake.records.sent = Some(message);
-        self.send_extension(volume, peer, &Extension::Record(RecordMessage { is_update, ..message }));
+        self.peers[peer].send_extension(
+            &mut self.out,
+            &self.volumes[volume],
+            &Extension::Record(RecordMessage { is_update, ..message }),
+        );
     }
 
     pub(in crate::replica) fn on_record_message(
@@ -191,63 +201,12 @@ impl Resource {
         }
     }
 
-    /// The handshake has compared the records of all volumes. After a start, the cluster manager leaves a disk Consistent and does
-    /// not promote it until this has happened.
-    pub(in crate::replica) fn note_records_compared(&mut self, peer: PeerIndex) {
-        if self.volumes.iter().all(|volume| !volume.record.is_stale) {
-            self.lease.confirm_membership(peer);
-        }
-    }
-
-    /// Corrects what the generations say if a disk was reverted or replaced. `peer_disk` is the state that the peer reported.
-    pub(in crate::replica) fn check_disk_records(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        verdict: Verdict,
-        (own, theirs): (Tuple, Tuple),
-        (peer_role, peer_disk): (Role, DiskState),
-    ) -> Verdict {
-        let side = |record, tuple: Tuple, role, disk| DiskSide {
-            record,
-            tuple,
-            is_inconsistent: disk == DiskState::Inconsistent || disk == DiskState::Negotiating && tuple.inconsistent,
-            is_serving: role == Role::Primary && disk != DiskState::Negotiating,
-        };
-        let records = &mut self.peers[peer].volumes[volume].handshake.records;
-        let finding = records.sent.zip(records.received).and_then(|(sent, received)| {
-            let own = side(sent, own, self.role, self.volumes[volume].disk_state);
-            stale_disk::find_stale_disks(&own, &side(received, theirs, peer_role, peer_disk), verdict.strategy)
-        });
-        records.peer_staleness = finding.and_then(|finding| finding.peer);
-        let Some(finding) = finding else { return verdict };
-        let number = self.volumes[volume].settings.number;
-        let name = self.peers[peer].settings.name.clone();
-        for (staleness, node) in [(finding.own, "this node"), (finding.peer, name.as_str())] {
-            let cause = match staleness {
-                Some(Staleness::Reverted) => "is an older image of itself (was a snapshot or a backup restored?)",
-                Some(Staleness::Replaced) => "is not the one that was last replicated with (was it replaced?)",
-                None => continue,
-            };
-            self.log(
-                LogLevel::Warn,
-                format!("volume {number}: the disk of {node} {cause}; the bitmaps are not trusted"),
-            );
-        }
-        let keeps_direction = matches!(
-            (verdict.strategy, finding.strategy),
-            (Strategy::SourceBitmap | Strategy::SourceFull, Strategy::SourceFull)
-                | (Strategy::TargetBitmap | Strategy::TargetFull, Strategy::TargetFull)
-        );
-        Verdict { strategy: finding.strategy, repair: verdict.repair.filter(|_| keeps_direction), ..verdict }
-    }
-
     /// The handshake has accepted the peer's disk: the bitmap refers to that disk from here on.
     pub(in crate::replica) fn accept_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) {
         let RecordExchange { received, peer_staleness, .. } = self.peers[peer].volumes[volume].handshake.records;
         let Some(theirs) = received else {
             // DRBD or an older shimai: its disk cannot be recognized later.
-            return self.forget_peer_disk(volume);
+            return self.volumes[volume].forget_peer_disk();
         };
         let state = &mut self.volumes[volume].record;
         (state.needs_raise, state.next_raise) = (true, self.out.now);
@@ -262,12 +221,6 @@ impl Resource {
             let counter = theirs.counter.saturating_add(u64::from(peer_staleness.is_some()));
             self.update_disk_record(volume, |record| record.peer = Some(DiskVersion { id: theirs.disk, counter }));
         }
-    }
-
-    /// Any disk is accepted as the peer's at the next handshake.
-    pub(in crate::replica) fn forget_peer_disk(&mut self, volume: VolumeIndex) {
-        // No write of its own: the record goes out with the superblock that the handshake or the command writes.
-        self.volumes[volume].record.record.peer = None;
     }
 
     /// Called after each event.
@@ -291,17 +244,8 @@ impl Resource {
         }
     }
 
-    /// Whether the disks are equal, or a resync is making them equal.
-    fn is_replicating(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        use ConnectionState as C;
-        let view = self.view(volume, peer);
-        let is_in_sync = (view.disk, view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate);
-        (view.conn == C::Connected || is_verify(view.conn)) && is_in_sync
-            || matches!(view.conn, C::SyncSource | C::SyncTarget | C::PausedSyncS | C::PausedSyncT)
-    }
-
     fn raise_counter(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: RecordMessage) {
-        if !self.is_replicating(volume, peer) {
+        if !self.view(volume, peer).is_replicating() {
             return;
         }
         self.update_disk_record(volume, |record| {
@@ -318,7 +262,7 @@ impl Resource {
         let state = &mut self.volumes[volume];
         if state.disk.as_ref().is_some_and(|disk| disk.writer.is_durable(version)) {
             (state.record.raised_in, state.record.durable_counter) = (None, state.record.record.own.counter);
-            if self.is_replicating(volume, peer) {
+            if self.view(volume, peer).is_replicating() {
                 self.send_record_message(volume, peer, true);
             }
         }
@@ -334,10 +278,82 @@ impl Resource {
             self.volumes[volume].record.is_stale = false;
             let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
             let message = format!("volume {number}: this disk lacks writes that {name} has; it needs a full resync");
-            self.log(LogLevel::Warn, message);
-            self.set_full_sync_flag(volume, peer);
+            self.out.log(LogLevel::Warn, message);
+            self.volumes[volume].set_full_sync_flag(&self.peers[peer]);
             self.set_all_bits(volume, peer);
             self.set_disk_state(volume, DiskState::Inconsistent);
+        }
+    }
+}
+
+impl View {
+    /// Whether the disks are equal, or a resync is making them equal.
+    fn is_replicating(&self) -> bool {
+        use ConnectionState as C;
+        let is_in_sync = (self.disk, self.pdsk) == (DiskState::UpToDate, DiskState::UpToDate);
+        (self.conn == C::Connected || is_verify(self.conn)) && is_in_sync
+            || matches!(self.conn, C::SyncSource | C::SyncTarget | C::PausedSyncS | C::PausedSyncT)
+    }
+}
+
+impl Volume {
+    /// Corrects what the generations say if a disk was reverted or replaced. `peer_disk` is the state that the peer reported.
+    pub(in crate::replica) fn check_disk_records(
+        &self,
+        out: &mut Output,
+        peer: &mut Peer,
+        volume: VolumeIndex,
+        verdict: Verdict,
+        (own, theirs): (Tuple, Tuple),
+        (own_role, peer_role, peer_disk): (Role, Role, DiskState),
+    ) -> Verdict {
+        let side = |record, tuple: Tuple, role, disk| DiskSide {
+            record,
+            tuple,
+            is_inconsistent: disk == DiskState::Inconsistent || disk == DiskState::Negotiating && tuple.inconsistent,
+            is_serving: role == Role::Primary && disk != DiskState::Negotiating,
+        };
+        let records = &mut peer.volumes[volume].handshake.records;
+        let finding = records.sent.zip(records.received).and_then(|(sent, received)| {
+            let own = side(sent, own, own_role, self.disk_state);
+            stale_disk::find_stale_disks(&own, &side(received, theirs, peer_role, peer_disk), verdict.strategy)
+        });
+        records.peer_staleness = finding.and_then(|finding| finding.peer);
+        let Some(finding) = finding else { return verdict };
+        let number = self.settings.number;
+        let name = peer.settings.name.clone();
+        for (staleness, node) in [(finding.own, "this node"), (finding.peer, name.as_str())] {
+            let cause = match staleness {
+                Some(Staleness::Reverted) => "is an older image of itself (was a snapshot or a backup restored?)",
+                Some(Staleness::Replaced) => "is not the one that was last replicated with (was it replaced?)",
+                None => continue,
+            };
+            out.log(
+                LogLevel::Warn,
+                format!("volume {number}: the disk of {node} {cause}; the bitmaps are not trusted"),
+            );
+        }
+        let keeps_direction = matches!(
+            (verdict.strategy, finding.strategy),
+            (Strategy::SourceBitmap | Strategy::SourceFull, Strategy::SourceFull)
+                | (Strategy::TargetBitmap | Strategy::TargetFull, Strategy::TargetFull)
+        );
+        Verdict { strategy: finding.strategy, repair: verdict.repair.filter(|_| keeps_direction), ..verdict }
+    }
+
+    /// Any disk is accepted as the peer's at the next handshake.
+    pub(in crate::replica) fn forget_peer_disk(&mut self) {
+        // No write of its own: the record goes out with the superblock that the handshake or the command writes.
+        self.record.record.peer = None;
+    }
+}
+
+impl LeaseState {
+    /// The handshake has compared the records of all volumes. After a start, the cluster manager leaves a disk Consistent and does
+    /// not promote it until this has happened.
+    pub(in crate::replica) fn note_records_compared(&mut self, volumes: &Volumes, peer: PeerIndex) {
+        if volumes.iter().all(|volume| !volume.record.is_stale) {
+            self.confirm_membership(peer);
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::model::copies::CopyFault;
 use crate::model::mutants::Mutant;
-use crate::model::state::{DiskState, Role};
+use crate::model::state::DiskState;
 use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::admin::why::Explanation;
@@ -22,8 +22,8 @@ impl Resource {
     /// Detaches each disk that is hung or slow, and may be given up. Called at each timer event.
     pub(super) fn detach_faulty_disks(&mut self) {
         // The comparison does not name the volume, and a copy leaves the in-sync set as a whole.
-        let compared = self.own_disk_fault().filter(|_| !Mutant::KeepFaultyPrimaryDisk.active());
-        let compared = compared.filter(|_| self.are_disks_up_to_date() && !self.is_own_copy_needed());
+        let compared = self.connection.own_disk_fault().filter(|_| !Mutant::KeepFaultyPrimaryDisk.active());
+        let compared = compared.filter(|_| self.volumes.are_disks_up_to_date() && !self.is_own_copy_needed());
         for volume in self.volumes.indices() {
             let state = &mut self.volumes[volume];
             state.backing.stall.on_check(self.out.now, self.out.automatic.disk_timeout && state.in_flight > 0);
@@ -58,7 +58,7 @@ impl Resource {
         let (commands, state) = (&self.commands, self.volumes[volume].disk_state);
         let is_demoting = commands.demotion.is_some() || !commands.demoted.is_empty();
         let is_promoting =
-            commands.promotion.is_some() || self.has_multi_copy_promotion() || !commands.awaiting_drain.is_empty();
+            commands.promotion.is_some() || self.rules.is_promoting() || !commands.awaiting_drain.is_empty();
         if is_demoting || self.going_down || state == DiskState::Failed || commands.detaches(volume) {
             DiskUse::Leaving
         } else if is_promoting || state == DiskState::Attaching || self.own_membership() == Some(false) {
@@ -66,27 +66,6 @@ impl Resource {
         } else {
             DiskUse::Serving
         }
-    }
-
-    /// Whether the local copy is in the in-sync set. `None` until the cluster manager has reported that.
-    fn own_membership(&self) -> Option<bool> {
-        match self.lease.gate() {
-            _ if self.is_multi_copy() => self.is_listed_in_sync(),
-            gate if self.role == Role::Primary => gate.tenure().map(|_| gate.counts_own()),
-            _ => self.lease.is_in_sync_set(),
-        }
-    }
-
-    /// True if the volume is known to be unable to serve without the local copy.
-    pub(crate) fn is_own_copy_needed(&self) -> bool {
-        if self.is_multi_copy() {
-            return self.do_other_copies_lack_minimum();
-        }
-        let has_other = self.sole_peer().is_some_and(|peer| match self.role {
-            Role::Primary => self.lease.gate().counts(peer) && !self.lease.is_peer_loss_reported(peer),
-            _ => self.lease.are_both_in_sync(peer),
-        });
-        self.own_membership() == Some(true) && !has_other
     }
 
     /// How long the local disk of a volume has had requests, and has completed none.

@@ -4,7 +4,7 @@
 //! (implicit corrections), *validate* (static rules, then transition rules), commit. Rules and numbers are DRBD 8.4's
 //! (drbd-semantics, "Static validity", "Transition rules", "Implicit corrections").
 //!
-//! `effects` handles the side effects of a change, and `admin::command` decides when the peer must agree.
+//! `rules::pair` handles the side effects of a change, and decides when the peer must agree.
 
 mod attach;
 mod connection;

@@ -13,10 +13,14 @@ use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
+use crate::replica::admin::command::Commands;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
-use crate::replica::settings::Fencing;
+use crate::replica::output::Output;
+use crate::replica::peer::{Peer, Peers};
+use crate::replica::settings::{Fencing, Settings};
+use crate::replica::volume::{Volume, Volumes};
 
 /// The progress of the `fence-peer` run for an absent peer during a promotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,17 +98,17 @@ impl Resource {
                 let message = "this node is Primary without UpToDate data; a disk cannot be forced UpToDate while \
                      applications use the volume";
                 let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, message);
-                return self.reply_to_command(
+                return self.out.reply_to_command(
                     id,
                     Err(refusal.next(format!("secondary {name} && shimai primary --force {name}"))),
                 );
             }
-            return self.reply_to_command(id, Ok(()));
+            return self.out.reply_to_command(id, Ok(()));
         }
         if self.commands.promotion.is_some() || self.commands.demotion.is_some() {
             let refusal =
                 Refusal::state(StateRefusal::InTransientState, "another role change is in progress; try again");
-            return self.reply_to_command(id, Err(refusal));
+            return self.out.reply_to_command(id, Err(refusal));
         }
         // An earlier promotion that failed on one volume's disk may have left another volume's superblock in flight.
         self.volumes.iter_mut().filter_map(|volume| volume.disk.as_mut()).for_each(|disk| disk.writer.forget_forced());
@@ -129,7 +133,9 @@ impl Resource {
         let Some(mut promotion) = self.commands.promotion.clone() else { return };
         let handshakes = self.peers.indices().any(|peer| self.is_in_handshake(peer));
         let ends = |peer: PeerIndex| {
-            self.is_drained(peer) || self.may_write_concurrently(peer) || Mutant::PromoteWithQueuedPeerWrites.active()
+            self.receiver.is_drained(&self.peers[peer], peer)
+                || self.peers[peer].may_write_concurrently(&self.lease)
+                || Mutant::PromoteWithQueuedPeerWrites.active()
         };
         if handshakes || !self.peers.indices().all(ends) {
             // The lost Primary's last writes must be on disk before any new ones, and the role must not change during a
@@ -149,22 +155,17 @@ impl Resource {
                 self.commands.promotion = Some(promotion);
                 self.begin_fence(peer);
             }
-            PromotionCheck::Refuse(refusal) if self.may_retry(&refusal, &promotion) => {
+            PromotionCheck::Refuse(refusal) if self.peers.may_retry(&refusal, &promotion) => {
                 promotion.retried = true;
                 promotion.waiting_for_ping = true;
                 self.commands.promotion = Some(promotion);
-                self.peers.indices().for_each(|peer| self.ping(peer));
+                self.peers.indices().for_each(|peer| self.peers[peer].ping(&mut self.out));
             }
             PromotionCheck::Refuse(refusal) => {
                 self.commands.promotion = None;
-                self.reply_to_command(promotion.id, Err(refusal));
+                self.out.reply_to_command(promotion.id, Err(refusal));
             }
         }
-    }
-
-    fn may_retry(&self, refusal: &Refusal, promotion: &Promotion) -> bool {
-        let two = refusal.code == crate::replica::admin::refusal::Code::State(StateRefusal::TwoPrimaries);
-        two && !promotion.retried && self.peers.iter().any(|peer| peer.link().is_some())
     }
 
     fn check_promotion_states(&mut self, promotion: &mut Promotion) -> PromotionCheck {
@@ -184,16 +185,18 @@ impl Resource {
                     let is_fenced = old.pdsk <= DiskState::Outdated;
                     match code {
                         StateRefusal::NoUpToDateDisk if promotion.force && old.peer == Role::Primary => {
-                            return PromotionCheck::Refuse(self.refuse_force_if_peer_is_primary(volume, peer));
+                            return PromotionCheck::Refuse(
+                                self.volumes[volume].refuse_force_if_peer_is_primary(&self.settings, &self.peers[peer]),
+                            );
                         }
                         StateRefusal::NoUpToDateDisk if promotion.force && may_be_forced(old.disk) => {
                             promotion.forced[volume] = true;
                         }
-                        StateRefusal::NoUpToDateDisk if self.may_become_up_to_date(old) && is_fenced => {
+                        StateRefusal::NoUpToDateDisk if self.peers.may_become_up_to_date(old) && is_fenced => {
                             promotion.raised[volume] = true;
                         }
                         StateRefusal::NoUpToDateDisk
-                            if self.may_become_up_to_date(old) && promotion.fence == Fence::NotStarted =>
+                            if self.peers.may_become_up_to_date(old) && promotion.fence == Fence::NotStarted =>
                         {
                             return PromotionCheck::Fence(peer);
                         }
@@ -201,7 +204,7 @@ impl Resource {
                             return PromotionCheck::Fence(peer);
                         }
                         StateRefusal::PrimaryNop if promotion.force && !promotion.outdates_peer => {
-                            self.log(LogLevel::Warn, "Forced into split brain situation!");
+                            self.out.log(LogLevel::Warn, "Forced into split brain situation!");
                             promotion.outdates_peer = true;
                         }
                         code => return PromotionCheck::Refuse(self.explain_promotion(volume, peer, code)),
@@ -221,22 +224,6 @@ impl Resource {
         let code = transition(old, wanted, self.constraints(volume), Origin::Requested).err()?;
         // For data that the promotion makes UpToDate, only the peer's fencing state still matters.
         (!is_current || code == StateRefusal::PrimaryNop).then_some(code)
-    }
-
-    /// True if the disk becomes UpToDate as soon as the absent peer is known not to be in use.
-    fn may_become_up_to_date(&self, view: View) -> bool {
-        let has_policy = self.peers.iter().any(|peer| peer.settings.fencing != Fencing::DontCare);
-        has_policy && view.disk == DiskState::Consistent && view.conn < ConnectionState::Connected
-    }
-
-    /// The other Primary has no good disk either. Its applications would read this node's old data.
-    fn refuse_force_if_peer_is_primary(&self, volume: VolumeIndex, peer: PeerIndex) -> Refusal {
-        let (resource, name) = (&self.settings.name, &self.peers[peer].settings.name);
-        let number = self.volumes[volume].settings.number;
-        let message = format!(
-            "cannot declare volume {number} UpToDate: {name} is Primary, and its applications would read this older data"
-        );
-        Refusal::state(StateRefusal::NoUpToDateDisk, message).next(format!("secondary {resource}    (on {name})"))
     }
 
     fn explain_promotion(&self, volume: VolumeIndex, peer: PeerIndex, code: StateRefusal) -> Refusal {
@@ -324,7 +311,7 @@ impl Resource {
         if self.role == Role::Primary || !self.commands.promotion.as_ref().is_some_and(is_early) {
             return;
         }
-        self.log(LogLevel::Info, "the promotion was cancelled, because its caller stopped waiting");
+        self.out.log(LogLevel::Info, "the promotion was cancelled, because its caller stopped waiting");
         self.fail_promotion(Refusal::state(StateRefusal::InTransientState, "the promotion was cancelled"));
     }
 
@@ -332,19 +319,7 @@ impl Resource {
     pub(in crate::replica) fn fail_promotion(&mut self, refusal: Refusal) {
         if let Some(promotion) = self.commands.promotion.take() {
             self.resend_role();
-            self.reply_to_command(promotion.id, Err(refusal));
-        }
-    }
-
-    /// Checks the promotion again, because the connection ended while the peer's agreement was pending.
-    pub(in crate::replica) fn restart_promotion(&mut self) {
-        self.commands.recheck_promotion = true;
-    }
-
-    /// Retries a refused promotion once the ping that it waited for has a result.
-    pub(in crate::replica) fn retry_promotion(&mut self) {
-        if self.commands.promotion.as_ref().is_some_and(|promotion| promotion.waiting_for_ping) {
-            self.commands.recheck_promotion = true;
+            self.out.reply_to_command(promotion.id, Err(refusal));
         }
     }
 
@@ -361,8 +336,8 @@ impl Resource {
         let drain = waits.is_some_and(|promotion| promotion.waiting_for_drain);
         let ping = waits.is_some_and(|promotion| promotion.waiting_for_ping)
             && self.peers.iter().all(|peer| peer.link().is_none());
-        if self.role == Role::Primary && self.volumes.indices().all(|volume| !self.role_is_pending(volume)) {
-            return self.promotion_is_done();
+        if self.role == Role::Primary && self.volumes.indices().all(|volume| !self.volumes[volume].role_is_pending()) {
+            return self.commands.promotion_is_done(&mut self.out);
         }
         if std::mem::take(&mut self.commands.recheck_promotion) || drain || ping || fenced {
             if let Some(promotion) = self.commands.promotion.as_mut() {
@@ -387,8 +362,9 @@ impl Resource {
             let message = format!("{}: volume {number} is {disk} now", StateRefusal::NoUpToDateDisk.text());
             return self.fail_promotion(Refusal::state(StateRefusal::NoUpToDateDisk, message));
         }
-        let is_other_primary =
-            |peer: &PeerIndex| self.peers[*peer].role == Role::Primary && !self.allows_two_primaries(*peer);
+        let is_other_primary = |peer: &PeerIndex| {
+            self.peers[*peer].role == Role::Primary && !self.peers[*peer].allows_two_primaries(&self.lease)
+        };
         if let Some(peer) = self.peers.indices().find(is_other_primary) {
             // A local P_STATE made the peer forget its agreement, and this node agreed to the peer's promotion before
             // the reply arrived.
@@ -398,7 +374,7 @@ impl Resource {
             !promotion.makes_current(volume) && self.volumes[volume].disk_state != DiskState::UpToDate
         };
         if self.volumes.indices().any(needs_peer)
-            && self.peers.indices().any(|peer| self.awaits_added_space_resync(peer))
+            && self.peers.indices().any(|peer| self.peers[peer].awaits_added_space_resync())
         {
             // The new role would end the connection to the only good copy.
             let message = "a volume is growing, and the data is on the peer; try again";
@@ -447,12 +423,6 @@ impl Resource {
         if promotion.superblocks_left == 0 {
             self.become_primary();
         }
-    }
-
-    /// True if a forced promotion is about to make this volume UpToDate.
-    pub(in crate::replica) fn is_being_forced(&self, volume: VolumeIndex) -> bool {
-        let promotion = self.commands.promotion.as_ref();
-        self.role != Role::Primary && promotion.is_some_and(|it| it.superblocks_left > 0 && it.forced[volume])
     }
 
     fn become_primary(&mut self) {
@@ -505,56 +475,9 @@ impl Resource {
         self.volumes[volume].after_superblock(Then::Promoted);
     }
 
-    /// True if no request may start, because the Primary role is not durable yet or a demotion is pending.
-    pub(in crate::replica) fn promotion_is_pending(&self, volume: VolumeIndex) -> bool {
-        self.role_is_pending(volume) || self.commands.demotion.is_some()
-    }
-
-    fn role_is_pending(&self, volume: VolumeIndex) -> bool {
-        let state = &self.volumes[volume];
-        let durable = |version| state.disk.as_ref().is_none_or(|disk| disk.writer.is_durable(version));
-        state.has_disk() && state.generations.promotion_gate.is_some_and(|version| !durable(version))
-    }
-
     pub(in crate::replica) fn on_primary_role_durable(&mut self, volume: VolumeIndex) {
         self.volumes[volume].generations.promotion_gate = None;
         self.settle_blocked(volume);
-    }
-
-    /// Fails a forced promotion whose disk was lost while its generation was being written.
-    pub(super) fn on_disk_lost_during_promotion(&mut self, volume: VolumeIndex) {
-        self.volumes[volume].generations.promotion_gate = None;
-        let waits = self.commands.promotion.as_ref();
-        if self.role == Role::Primary || !waits.is_some_and(|promotion| promotion.forced[volume]) {
-            return;
-        }
-        if let Some(promotion) = self.commands.promotion.take() {
-            let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, "the disk failed during the promotion");
-            self.reply_to_command(promotion.id, Err(refusal));
-        }
-    }
-
-    fn promotion_is_done(&mut self) {
-        if let Some(promotion) = self.commands.promotion.take() {
-            self.log(LogLevel::Info, "this node is Primary");
-            self.reply_to_command(promotion.id, Ok(()));
-        }
-    }
-
-    pub(in crate::replica) fn begin_demotion(&mut self, id: CommandId) {
-        if self.role == Role::Secondary && self.commands.promotion.is_none() {
-            return self.reply_to_command(id, Ok(()));
-        }
-        if self.commands.promotion.is_some() || self.commands.demotion.is_some() {
-            let refusal =
-                Refusal::state(StateRefusal::InTransientState, "another role change is in progress; try again");
-            return self.reply_to_command(id, Err(refusal));
-        }
-        if let Some(refusal) = self.refuse_while_open().filter(|_| self.commands.demotion_with_open_clients != Some(id))
-        {
-            return self.reply_to_command(id, Err(refusal));
-        }
-        self.commands.demotion = Some(id);
     }
 
     /// Performs the pending demotion once no I/O is in flight. Called at the end of each event.
@@ -570,24 +493,24 @@ impl Resource {
         let Some(id) = self.commands.demotion else { return };
         // The clients left without a flush that would have waited for these writes.
         self.volumes.indices().for_each(|volume| self.fail_retransmissions(volume));
-        let awaits_copies = self.is_multi_copy() && self.prepare_multi_copy_demotion();
+        let awaits_copies = self.prepare_demotion();
         // The role must not change during a handshake.
         let busy = awaits_copies
             || self.peers.indices().any(|peer| self.is_in_handshake(peer))
             || self.lease.awaits_manager()
-            || self.volumes.indices().any(|volume| !self.has_no_requests_in_flight(volume))
+            || self.volumes.indices().any(|volume| !self.volumes[volume].has_no_requests_in_flight())
             || self.peers.iter().any(|peer| peer.log.len() > 0)
             || !self.requests.writes.is_empty();
         if busy {
-            self.peers.indices().for_each(|peer| self.close_epoch(peer));
+            self.peers.indices().for_each(|peer| self.peers[peer].close_epoch(&mut self.out));
             return;
         }
         self.commands.demotion = None;
         let ignores_open_clients = self.lease.gate().is_over() || self.commands.demotion_with_open_clients == Some(id);
-        if let Some(refusal) = self.refuse_while_open().filter(|_| !ignores_open_clients) {
+        if let Some(refusal) = self.volumes.refuse_while_open().filter(|_| !ignores_open_clients) {
             // A client opened a volume meanwhile. A Primary's data is never discarded.
             self.peers.iter_mut().for_each(|peer| peer.split_brain.keep_my_data());
-            return self.reply_to_command(id, Err(refusal));
+            return self.out.reply_to_command(id, Err(refusal));
         }
         self.demote(id);
     }
@@ -611,18 +534,16 @@ impl Resource {
         }
         self.role = Role::Secondary;
         self.end_tenure();
-        if self.is_multi_copy() {
-            self.end_period();
-        }
+        self.on_demoted();
         self.outdate_stale_disks();
         self.connection.end_rejoin();
         self.volumes.iter_mut().for_each(|volume| volume.requests.is_missing_writes = false);
         self.send_role_of_other_volumes();
-        self.log(LogLevel::Info, "this node is Secondary");
+        self.out.log(LogLevel::Info, "this node is Secondary");
         let disks: Vec<VolumeIndex> =
             self.volumes.indices().filter(|volume| self.volumes[*volume].has_disk()).collect();
         if disks.is_empty() {
-            return self.reply_to_command(id, Ok(()));
+            return self.out.reply_to_command(id, Ok(()));
         }
         self.commands.demoted.push((id, disks.len()));
         for volume in &disks {
@@ -636,14 +557,116 @@ impl Resource {
     pub(in crate::replica) fn on_demotion_bitmap_written(&mut self, volume: VolumeIndex) {
         self.after_superblock(volume, Then::Demoted);
     }
+}
 
-    pub(in crate::replica) fn on_secondary_role_durable(&mut self) {
-        let Some((_, left)) = self.commands.demoted.first_mut() else { return };
+impl Commands {
+    /// Checks the promotion again, because the connection ended while the peer's agreement was pending.
+    pub(in crate::replica) fn restart_promotion(&mut self) {
+        self.recheck_promotion = true;
+    }
+
+    /// Retries a refused promotion once the ping that it waited for has a result.
+    pub(in crate::replica) fn retry_promotion(&mut self) {
+        if self.promotion.as_ref().is_some_and(|promotion| promotion.waiting_for_ping) {
+            self.recheck_promotion = true;
+        }
+    }
+
+    /// True if a forced promotion is about to make this volume UpToDate.
+    pub(in crate::replica) fn is_being_forced(&self, role: Role, volume: VolumeIndex) -> bool {
+        let promotion = self.promotion.as_ref();
+        role != Role::Primary && promotion.is_some_and(|it| it.superblocks_left > 0 && it.forced[volume])
+    }
+
+    /// Fails a forced promotion whose disk was lost while its generation was being written.
+    pub(super) fn on_disk_lost_during_promotion(
+        &mut self,
+        out: &mut Output,
+        role: Role,
+        local: &mut Volume,
+        volume: VolumeIndex,
+    ) {
+        local.generations.promotion_gate = None;
+        let waits = self.promotion.as_ref();
+        if role == Role::Primary || !waits.is_some_and(|promotion| promotion.forced[volume]) {
+            return;
+        }
+        if let Some(promotion) = self.promotion.take() {
+            let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, "the disk failed during the promotion");
+            out.reply_to_command(promotion.id, Err(refusal));
+        }
+    }
+
+    fn promotion_is_done(&mut self, out: &mut Output) {
+        if let Some(promotion) = self.promotion.take() {
+            out.log(LogLevel::Info, "this node is Primary");
+            out.reply_to_command(promotion.id, Ok(()));
+        }
+    }
+
+    pub(in crate::replica) fn begin_demotion(
+        &mut self,
+        out: &mut Output,
+        role: Role,
+        volumes: &Volumes,
+        id: CommandId,
+    ) {
+        if role == Role::Secondary && self.promotion.is_none() {
+            return out.reply_to_command(id, Ok(()));
+        }
+        if self.promotion.is_some() || self.demotion.is_some() {
+            let refusal =
+                Refusal::state(StateRefusal::InTransientState, "another role change is in progress; try again");
+            return out.reply_to_command(id, Err(refusal));
+        }
+        if let Some(refusal) = volumes.refuse_while_open().filter(|_| self.demotion_with_open_clients != Some(id)) {
+            return out.reply_to_command(id, Err(refusal));
+        }
+        self.demotion = Some(id);
+    }
+
+    pub(in crate::replica) fn on_secondary_role_durable(&mut self, out: &mut Output) {
+        let Some((_, left)) = self.demoted.first_mut() else { return };
         *left -= 1;
         if *left == 0 {
-            let (id, _) = self.commands.demoted.remove(0);
-            self.reply_to_command(id, Ok(()));
+            let (id, _) = self.demoted.remove(0);
+            out.reply_to_command(id, Ok(()));
         }
+    }
+}
+
+impl Volume {
+    /// The other Primary has no good disk either. Its applications would read this node's old data.
+    fn refuse_force_if_peer_is_primary(&self, settings: &Settings, peer: &Peer) -> Refusal {
+        let (resource, name) = (&settings.name, &peer.settings.name);
+        let number = self.settings.number;
+        let message = format!(
+            "cannot declare volume {number} UpToDate: {name} is Primary, and its applications would read this older data"
+        );
+        Refusal::state(StateRefusal::NoUpToDateDisk, message).next(format!("secondary {resource}    (on {name})"))
+    }
+
+    /// True if no request may start, because the Primary role is not durable yet or a demotion is pending.
+    pub(in crate::replica) fn promotion_is_pending(&self, commands: &Commands) -> bool {
+        self.role_is_pending() || commands.demotion.is_some()
+    }
+
+    fn role_is_pending(&self) -> bool {
+        let durable = |version| self.disk.as_ref().is_none_or(|disk| disk.writer.is_durable(version));
+        self.has_disk() && self.generations.promotion_gate.is_some_and(|version| !durable(version))
+    }
+}
+
+impl Peers {
+    fn may_retry(&self, refusal: &Refusal, promotion: &Promotion) -> bool {
+        let two = refusal.code == crate::replica::admin::refusal::Code::State(StateRefusal::TwoPrimaries);
+        two && !promotion.retried && self.iter().any(|peer| peer.link().is_some())
+    }
+
+    /// True if the disk becomes UpToDate as soon as the absent peer is known not to be in use.
+    fn may_become_up_to_date(&self, view: View) -> bool {
+        let has_policy = self.iter().any(|peer| peer.settings.fencing != Fencing::DontCare);
+        has_policy && view.disk == DiskState::Consistent && view.conn < ConnectionState::Connected
     }
 }
 

@@ -21,10 +21,16 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::time::{Instant, earlier};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
+use crate::replica::admin::command::Commands;
 use crate::replica::event::Command;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::lease::state::LeaseState;
+use crate::replica::output::Output;
+use crate::replica::peer::Peers;
 use crate::replica::resume::{ResumeRecord, ResumeRefusal, check_view, is_peer_accounted_for};
-use crate::replica::settings::Fencing;
+use crate::replica::rules::Rules;
+use crate::replica::settings::{Fencing, Settings};
+use crate::replica::volume::{Volume, Volumes};
 
 /// The least time between two attempts of a waiting resource to promote itself.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -153,19 +159,6 @@ impl Resource {
 }
 
 impl Resource {
-    /// Ends the wait if a command wants this node to be Secondary.
-    pub(in crate::replica) fn end_wait_for_command(&mut self, command: &Command) {
-        if matches!(command, Command::Secondary | Command::StepDown | Command::Abdicate | Command::Down) {
-            self.end_wait(Err(ResumeRefusal::Demoted));
-        }
-        // The replacement itself demotes with `StepDown`.
-        let resume = &mut self.commands.resume;
-        if matches!((command, &resume.stage), (Command::Secondary, Stage::Paused | Stage::Demoted | Stage::Closing)) {
-            resume.set_record(None);
-            resume.stage = Stage::Demoted;
-        }
-    }
-
     /// Updates the record, and advances the wait. Called in each pass, before a pending promotion proceeds.
     #[inline]
     pub(in crate::replica) fn settle_resume(&mut self) {
@@ -174,77 +167,12 @@ impl Resource {
         }
         let resume = &mut self.commands.resume;
         match (&resume.stage, self.role == Role::Primary) {
-            (Stage::Running | Stage::Paused, true) => self.update_record(),
+            (Stage::Running | Stage::Paused, true) => {
+                self.commands.update_record(&self.settings, &self.rules, &self.lease, &self.volumes, &self.peers)
+            }
             (Stage::Running, false) if resume.record.is_some() => resume.set_record(None),
             (Stage::Paused | Stage::Demoted | Stage::Closing, _) => self.settle_demoted(),
             (Stage::Running | Stage::Waiting(_), _) => {}
-        }
-    }
-
-    fn update_record(&mut self) {
-        if self.commands.resume.record.is_none() {
-            self.commands.resume.promotions += 1;
-            let count = self.commands.resume.promotions.to_be_bytes();
-            let hash = Sha256::new().chain_update(self.settings.seed).chain_update(count).finalize();
-            let promotion = u64::from_be_bytes(hash[..8].try_into().expect("a hash has 32 bytes"));
-            let record = ResumeRecord { promotion, grant: None, is_complete: false, generations: Default::default() };
-            self.commands.resume.set_record(Some(record));
-        }
-        if !self.record_has_current_generations() {
-            self.volumes.indices().for_each(|volume| self.follow_generation(volume));
-        }
-        let (grant, has_every_write) = (self.held_grant(), self.has_every_write());
-        let is_managed = self.lease.gate().is_managed();
-        let ResumeState { record: Some(record), has_changed, .. } = &mut self.commands.resume else { return };
-        let grant = grant.or(record.grant);
-        let wanted = (grant, has_every_write && grant.is_some() == is_managed);
-        *has_changed |= (record.grant, record.is_complete) != wanted;
-        (record.grant, record.is_complete) = wanted;
-    }
-
-    /// The epoch and the tenure of the grant that this process holds.
-    fn held_grant(&self) -> Option<(u64, u64)> {
-        self.lease.grant_epochs()?.0.zip(self.lease.gate().tenure())
-    }
-
-    /// Whether a daemon that has only the local disks would have every acknowledged write (condition 6).
-    fn has_every_write(&self) -> bool {
-        let is_on_disks = self.volumes.iter().all(|volume| {
-            volume.disk_state == DiskState::UpToDate
-                && !volume.requests.is_missing_writes
-                && !volume.generations.disk_missed_writes
-                && volume.requests.to_retransmit.is_empty()
-        });
-        // The proof rests on the generations and the handshake of two copies.
-        (is_on_disks || Mutant::ResumeWithoutEveryWrite.active())
-            && !self.is_multi_copy()
-            && self.peers.iter().all(|peer| peer.role != Role::Primary)
-    }
-
-    /// True only if `follow_generation` would change nothing. It runs after each event, so it walks the volumes and the
-    /// record side by side instead of searching the record for each volume.
-    fn record_has_current_generations(&self) -> bool {
-        let Some(record) = &self.commands.resume.record else { return false };
-        record.generations.len() == self.volumes.len()
-            && self.volumes.iter().zip(&record.generations).all(|(volume, (number, known))| {
-                *number == volume.settings.number.0
-                    && volume.disk.as_ref().is_some_and(|disk| *known == [disk.superblock.generations.current.masked()])
-            })
-    }
-
-    fn follow_generation(&mut self, volume: VolumeIndex) {
-        let state = &self.volumes[volume];
-        let ResumeState { record: Some(record), has_changed, .. } = &mut self.commands.resume else { return };
-        let Some(disk) = state.disk.as_ref().filter(|_| state.has_disk()) else { return };
-        let current = disk.superblock.generations.current.masked();
-        let known = record.generations.entry(state.settings.number.0).or_default();
-        if known.last() != Some(&current) {
-            known.push(current);
-            *has_changed = true;
-        }
-        if known.len() > 1 && disk.writer.superblock_is_durable() {
-            *known = vec![current];
-            *has_changed = true;
         }
     }
 
@@ -261,7 +189,7 @@ impl Resource {
             self.commands.resume.set_record(None);
             self.commands.resume.stage = Stage::Running;
         } else {
-            self.volumes.indices().for_each(|volume| self.follow_generation(volume));
+            self.volumes.indices().for_each(|volume| self.commands.follow_generation(&self.volumes[volume]));
         }
     }
 
@@ -277,23 +205,16 @@ impl Resource {
         self.peers.indices().all(is_accounted_for)
     }
 
-    /// Whether a peer is not connected, and has not had [`CONNECT_TIMEOUT`] yet.
-    fn may_peer_still_connect(&mut self) -> bool {
-        let is_connecting = self.peers.iter().any(|peer| peer.conn == ConnectionState::WfConnection);
-        let Stage::Waiting(Waiting { connecting, .. }) = &mut self.commands.resume.stage else { return false };
-        let since = connecting.map(|(since, _)| since).or(is_connecting.then_some(self.out.now));
-        *connecting = since.map(|since| (since, self.out.now.since(since) >= CONNECT_TIMEOUT));
-        is_connecting && matches!(connecting, Some((_, false))) && !Mutant::ResumeWithoutPeer.active()
-    }
-
     #[cold]
     fn settle_wait(&mut self) {
-        if let Err(refusal) = self.check_record().and_then(|()| self.check_disks()) {
-            return self.end_wait(Err(refusal));
+        if let Err(refusal) = self.commands.check_record(&self.rules, &self.lease).and_then(|()| self.check_disks()) {
+            return self.commands.end_wait(&mut self.out, self.role, &self.volumes, Err(refusal));
         }
         let is_managed = self.lease.gate().is_managed();
-        let is_unknown = !is_managed && (self.may_peer_still_connect() || !self.are_peers_accounted_for());
-        let is_proven = self.are_disks_up_to_date() && !is_unknown && (!is_managed || self.held_grant().is_some());
+        let is_unknown = !is_managed
+            && (self.commands.may_peer_still_connect(self.out.now, &self.peers) || !self.are_peers_accounted_for());
+        let is_proven =
+            self.volumes.are_disks_up_to_date() && !is_unknown && (!is_managed || self.lease.held_grant().is_some());
         // The superblock of the promotion is written with a flush, which covers the previous daemon's writes (conditions 3 and 6).
         let is_primary = self.role == Role::Primary && self.commands.promotion.is_none();
         let now = self.out.now;
@@ -303,38 +224,20 @@ impl Resource {
         waiting.retry_at.take_if(|at| *at <= now);
         if is_proven && (is_primary || Mutant::ResumeBeforePromotion.active()) {
             let promotion = record.promotion;
-            self.end_wait(Ok(promotion));
+            self.commands.end_wait(&mut self.out, self.role, &self.volumes, Ok(promotion));
         } else if waiting.deadline <= now {
-            self.end_wait(Err(if is_unknown { ResumeRefusal::PeerUnknown } else { ResumeRefusal::TimedOut }));
+            self.commands.end_wait(
+                &mut self.out,
+                self.role,
+                &self.volumes,
+                Err(if is_unknown { ResumeRefusal::PeerUnknown } else { ResumeRefusal::TimedOut }),
+            );
         } else if !is_proven {
-            self.cancel_own_promotion();
+            self.commands.cancel_own_promotion();
         } else if !is_managed && waiting.retry_at.is_none() && self.commands.promotion.is_none() {
             (waiting.retry_at, waiting.has_promoted_itself) = (Some(now + RETRY_DELAY), true);
             self.begin_promotion(CommandId::OF_THE_MACHINE, false);
         }
-    }
-
-    /// Checks the record against the settings and the cluster's grants (conditions 2 and 6), and follows a grant in its tenure.
-    fn check_record(&mut self) -> Result<(), ResumeRefusal> {
-        if self.is_multi_copy() {
-            return Err(ResumeRefusal::Incomplete);
-        }
-        let (gate, epochs, held) = (*self.lease.gate(), self.lease.grant_epochs(), self.held_grant());
-        let ResumeState { record: Some(record), has_changed, .. } = &mut self.commands.resume else { return Ok(()) };
-        if !record.is_complete {
-            return Err(ResumeRefusal::Incomplete);
-        }
-        let Some((epoch, tenure)) = record.grant else {
-            return if gate.is_managed() { Err(ResumeRefusal::TenureEnded) } else { Ok(()) };
-        };
-        let is_granted_elsewhere = epochs.is_some_and(|(own, latest)| own.is_none() && latest > epoch);
-        if !gate.is_managed() || is_granted_elsewhere || gate.tenure().is_some_and(|current| current != tenure) {
-            return Err(ResumeRefusal::TenureEnded);
-        }
-        if held.is_some_and(|held| held != (epoch, tenure)) {
-            (record.grant, *has_changed) = (held, true);
-        }
-        Ok(())
     }
 
     /// Checks that each disk is the one that the previous daemon wrote to, and that nothing has replaced its data.
@@ -357,32 +260,162 @@ impl Resource {
             if !std::mem::replace(&mut waiting.is_verified[volume.0], true) && !is_known {
                 return Err(ResumeRefusal::OtherGeneration);
             }
-            self.follow_generation(volume);
+            self.commands.follow_generation(&self.volumes[volume]);
+        }
+        Ok(())
+    }
+}
+
+impl Volumes {
+    /// Whether a daemon that has only the local disks would have every acknowledged write (condition 6).
+    fn has_every_write(&self, rules: &Rules, peers: &Peers) -> bool {
+        let is_on_disks = self.iter().all(|volume| {
+            volume.disk_state == DiskState::UpToDate
+                && !volume.requests.is_missing_writes
+                && !volume.generations.disk_missed_writes
+                && volume.requests.to_retransmit.is_empty()
+        });
+        // The proof rests on the generations and the handshake of two copies.
+        (is_on_disks || Mutant::ResumeWithoutEveryWrite.active())
+            && rules.compare_generations()
+            && peers.iter().all(|peer| peer.role != Role::Primary)
+    }
+
+    /// True only if `follow_generation` would change nothing. It runs after each event, so it walks the volumes and the
+    /// record side by side instead of searching the record for each volume.
+    fn record_has_current_generations(&self, commands: &Commands) -> bool {
+        let Some(record) = &commands.resume.record else { return false };
+        record.generations.len() == self.len()
+            && self.iter().zip(&record.generations).all(|(volume, (number, known))| {
+                *number == volume.settings.number.0
+                    && volume.disk.as_ref().is_some_and(|disk| *known == [disk.superblock.generations.current.masked()])
+            })
+    }
+}
+
+impl LeaseState {
+    /// The epoch and the tenure of the grant that this process holds.
+    fn held_grant(&self) -> Option<(u64, u64)> {
+        self.grant_epochs()?.0.zip(self.gate().tenure())
+    }
+}
+
+impl Commands {
+    /// Ends the wait if a command wants this node to be Secondary.
+    pub(in crate::replica) fn end_wait_for_command(
+        &mut self,
+        out: &mut Output,
+        role: Role,
+        volumes: &Volumes,
+        command: &Command,
+    ) {
+        if matches!(command, Command::Secondary | Command::StepDown | Command::Abdicate | Command::Down) {
+            self.end_wait(out, role, volumes, Err(ResumeRefusal::Demoted));
+        }
+        // The replacement itself demotes with `StepDown`.
+        let resume = &mut self.resume;
+        if matches!((command, &resume.stage), (Command::Secondary, Stage::Paused | Stage::Demoted | Stage::Closing)) {
+            resume.set_record(None);
+            resume.stage = Stage::Demoted;
+        }
+    }
+
+    fn update_record(
+        &mut self,
+        settings: &Settings,
+        rules: &Rules,
+        lease: &LeaseState,
+        volumes: &Volumes,
+        peers: &Peers,
+    ) {
+        if self.resume.record.is_none() {
+            self.resume.promotions += 1;
+            let count = self.resume.promotions.to_be_bytes();
+            let hash = Sha256::new().chain_update(settings.seed).chain_update(count).finalize();
+            let promotion = u64::from_be_bytes(hash[..8].try_into().expect("a hash has 32 bytes"));
+            let record = ResumeRecord { promotion, grant: None, is_complete: false, generations: Default::default() };
+            self.resume.set_record(Some(record));
+        }
+        if !volumes.record_has_current_generations(self) {
+            volumes.indices().for_each(|volume| self.follow_generation(&volumes[volume]));
+        }
+        let (grant, has_every_write) = (lease.held_grant(), volumes.has_every_write(rules, peers));
+        let is_managed = lease.gate().is_managed();
+        let ResumeState { record: Some(record), has_changed, .. } = &mut self.resume else { return };
+        let grant = grant.or(record.grant);
+        let wanted = (grant, has_every_write && grant.is_some() == is_managed);
+        *has_changed |= (record.grant, record.is_complete) != wanted;
+        (record.grant, record.is_complete) = wanted;
+    }
+
+    fn follow_generation(&mut self, volume: &Volume) {
+        let ResumeState { record: Some(record), has_changed, .. } = &mut self.resume else { return };
+        let Some(disk) = volume.disk.as_ref().filter(|_| volume.has_disk()) else { return };
+        let current = disk.superblock.generations.current.masked();
+        let known = record.generations.entry(volume.settings.number.0).or_default();
+        if known.last() != Some(&current) {
+            known.push(current);
+            *has_changed = true;
+        }
+        if known.len() > 1 && disk.writer.superblock_is_durable() {
+            *known = vec![current];
+            *has_changed = true;
+        }
+    }
+
+    /// Whether a peer is not connected, and has not had [`CONNECT_TIMEOUT`] yet.
+    fn may_peer_still_connect(&mut self, now: Instant, peers: &Peers) -> bool {
+        let is_connecting = peers.iter().any(|peer| peer.conn == ConnectionState::WfConnection);
+        let Stage::Waiting(Waiting { connecting, .. }) = &mut self.resume.stage else { return false };
+        let since = connecting.map(|(since, _)| since).or(is_connecting.then_some(now));
+        *connecting = since.map(|since| (since, now.since(since) >= CONNECT_TIMEOUT));
+        is_connecting && matches!(connecting, Some((_, false))) && !Mutant::ResumeWithoutPeer.active()
+    }
+
+    /// Checks the record against the settings and the cluster's grants (conditions 2 and 6), and follows a grant in its tenure.
+    fn check_record(&mut self, rules: &Rules, lease: &LeaseState) -> Result<(), ResumeRefusal> {
+        if !rules.compare_generations() {
+            return Err(ResumeRefusal::Incomplete);
+        }
+        let (gate, epochs, held) = (*lease.gate(), lease.grant_epochs(), lease.held_grant());
+        let ResumeState { record: Some(record), has_changed, .. } = &mut self.resume else { return Ok(()) };
+        if !record.is_complete {
+            return Err(ResumeRefusal::Incomplete);
+        }
+        let Some((epoch, tenure)) = record.grant else {
+            return if gate.is_managed() { Err(ResumeRefusal::TenureEnded) } else { Ok(()) };
+        };
+        let is_granted_elsewhere = epochs.is_some_and(|(own, latest)| own.is_none() && latest > epoch);
+        if !gate.is_managed() || is_granted_elsewhere || gate.tenure().is_some_and(|current| current != tenure) {
+            return Err(ResumeRefusal::TenureEnded);
+        }
+        if held.is_some_and(|held| held != (epoch, tenure)) {
+            (record.grant, *has_changed) = (held, true);
         }
         Ok(())
     }
 
     /// A promotion that has lost its proof would continue without the peer, and could cause a split brain.
     fn cancel_own_promotion(&mut self) {
-        if let Some(promotion) = self.commands.promotion.as_mut().filter(|it| it.id() == CommandId::OF_THE_MACHINE) {
+        if let Some(promotion) = self.promotion.as_mut().filter(|it| it.id() == CommandId::OF_THE_MACHINE) {
             promotion.cancel();
         }
     }
 
-    fn end_wait(&mut self, outcome: Result<u64, ResumeRefusal>) {
-        let resume = &mut self.commands.resume;
+    fn end_wait(&mut self, out: &mut Output, role: Role, volumes: &Volumes, outcome: Result<u64, ResumeRefusal>) {
+        let resume = &mut self.resume;
         let Stage::Waiting(Waiting { has_promoted_itself, .. }) = resume.stage else { return };
         (resume.stage, resume.outcome) = (Stage::Running, Some(outcome));
         let Err(refusal) = outcome else {
-            return self
+            return out
                 .log(LogLevel::Info, "this node continues as Primary, because no other node has written meanwhile");
         };
         resume.set_record(None);
-        self.log(LogLevel::Warn, format!("this node does not continue as Primary: {refusal}"));
+        out.log(LogLevel::Warn, format!("this node does not continue as Primary: {refusal}"));
         self.cancel_own_promotion();
         // After a command to demote, that command does it.
-        if has_promoted_itself && self.role == Role::Primary && refusal != ResumeRefusal::Demoted {
-            self.begin_demotion(CommandId::OF_THE_MACHINE);
+        if has_promoted_itself && role == Role::Primary && refusal != ResumeRefusal::Demoted {
+            self.begin_demotion(out, role, volumes, CommandId::OF_THE_MACHINE);
         }
     }
 }

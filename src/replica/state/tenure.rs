@@ -11,11 +11,18 @@ use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::RequestError;
+use crate::replica::admin::command::Commands;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::connection::reason::DisconnectReason;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 use crate::replica::lease::in_sync_set::{disk_state_from_membership, is_diskless_secondary};
+use crate::replica::lease::state::LeaseState;
+use crate::replica::output::Output;
+use crate::replica::peer::Peers;
+use crate::replica::random::Random;
+use crate::replica::receiver::state::ReceiverState;
 use crate::replica::request::{Local, Net, Write};
+use crate::replica::volume::{Volume, Volumes};
 
 /// The delay before reconnecting to a refused peer, whose manager may start or catch up with the log meanwhile.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -55,14 +62,6 @@ impl Resource {
         }
     }
 
-    /// Under a cluster manager, the UUID for a generation that DRBD's own rules require. The cluster log may learn of
-    /// it late, or never.
-    pub(in crate::replica) fn interim_generation(&mut self, volume: VolumeIndex) -> Option<GenerationId> {
-        let is_interim = self.lease.gate().is_managed() && !self.is_being_forced(volume);
-        let disk = self.volumes[volume].disk.as_ref().filter(|_| is_interim)?;
-        Some(disk.superblock.generations.current.interim(self.random.next_u64(), self.role == Role::Primary))
-    }
-
     /// Makes a Secondary's disk UpToDate or Outdated according to the in-sync set, if no peer disk can be compared.
     /// Called after each event.
     pub(in crate::replica) fn apply_in_sync_set(&mut self) {
@@ -87,7 +86,7 @@ impl Resource {
             return OnLoss::Wait;
         }
         if self.role == Role::Primary && self.lease.gate().counts(peer) && !Mutant::ContinueAloneWithoutGrant.active() {
-            self.freeze_for_fencing(peer);
+            self.lease.freeze_for_fencing(&mut self.out, &self.peers[peer]);
             self.begin_fence(peer);
         }
         if self.lease.gate().is_frozen() { OnLoss::Wait } else { OnLoss::Continue }
@@ -103,13 +102,9 @@ impl Resource {
                 self.on_replica_lost(peer);
             }
         }
-        if !self.is_on_current_disk(write) {
+        if !self.requests.writes[write].is_on_current_disk(&self.volumes) {
             self.lease.report_own_loss(&mut self.out);
         }
-    }
-
-    pub(in crate::replica) fn are_disks_up_to_date(&self) -> bool {
-        self.volumes.iter().all(|volume| volume.disk_state == DiskState::UpToDate)
     }
 
     /// Confirms to the manager that the local replica (`is_own`) or every peer's has all acknowledged writes.
@@ -120,7 +115,7 @@ impl Resource {
             self.role == Role::Primary
                 && self.lease.gate().counts_own()
                 && !self.lease.is_own_loss_reported()
-                && self.are_disks_up_to_date()
+                && self.volumes.are_disks_up_to_date()
         } else {
             views.all(|view| view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate)
         };
@@ -128,24 +123,16 @@ impl Resource {
         has_all_writes.then_some(()).ok_or_else(refusal)
     }
 
-    /// True if a reattached local disk must not be compared yet, which could make it a resync target. It may be the
-    /// last in-sync replica, since the log can have dropped a peer that is still connected.
-    pub(super) fn must_delay_comparison(&self) -> bool {
-        self.lease.is_own_loss_reported()
-            && self.role == Role::Primary
-            && self.peers.iter().any(|peer| peer.link().is_some())
-    }
-
     /// Ends the tenure: pending requests fail, and this node becomes Secondary once its disk I/O has drained.
     pub(in crate::replica) fn revoke_tenure(&mut self, id: CommandId) {
         if !self.lease.gate().is_managed() {
             let refusal = Refusal::state(StateRefusal::InTransientState, "this resource has no manager");
-            return self.reply_to_command(id, Err(refusal));
+            return self.out.reply_to_command(id, Err(refusal));
         }
         if self.role == Role::Secondary && self.commands.promotion.is_none() && self.commands.demotion.is_none() {
             // Already demoted: keep the connection to replicate from the successor.
             self.end_tenure();
-            return self.reply_to_command(id, Ok(()));
+            return self.out.reply_to_command(id, Ok(()));
         }
         let reason = "the manager has taken the grant back";
         self.fail_promotion(Refusal::state(StateRefusal::InTransientState, reason));
@@ -154,7 +141,7 @@ impl Resource {
         for peer in self.peers.indices() {
             self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         }
-        self.forget_due_generations();
+        self.peers.forget_due_generations();
         self.suspended_no_data = false;
         self.fail_waiting_requests();
         for volume in self.volumes.indices() {
@@ -163,10 +150,10 @@ impl Resource {
         }
         if self.role != Role::Primary {
             self.end_tenure();
-            return self.reply_to_command(id, Ok(()));
+            return self.out.reply_to_command(id, Ok(()));
         }
         if let Some(earlier) = self.commands.demotion.replace(id) {
-            self.reply_to_command(earlier, Ok(()));
+            self.out.reply_to_command(earlier, Ok(()));
         }
     }
 
@@ -186,17 +173,11 @@ impl Resource {
             return;
         }
         if self.lease.gate().is_over() {
-            self.forget_due_generations();
+            self.peers.forget_due_generations();
         }
         self.lease.end_tenure();
         self.fail_waiting_requests();
         self.lease.await_next_grant();
-    }
-
-    /// Cancels the deferred generations, because the local data is outdated from now on.
-    fn forget_due_generations(&mut self) {
-        let all = self.peers.iter_mut().flat_map(|peer| peer.volumes.iter_mut());
-        all.for_each(|at| at.handshake.generation_due = false);
     }
 
     /// Marks submitted but unacknowledged writes out of sync, because it is unknown which disks have them.
@@ -229,15 +210,6 @@ impl Resource {
         self.commands.awaiting_drain.push(id);
     }
 
-    /// Replies to `Part` commands once all peer writes are on disk. Called after each event.
-    pub(in crate::replica) fn settle_close(&mut self) {
-        if !self.commands.awaiting_drain.is_empty() && self.peers.indices().all(|peer| self.is_drained(peer)) {
-            for id in std::mem::take(&mut self.commands.awaiting_drain) {
-                self.reply_to_command(id, Ok(()));
-            }
-        }
-    }
-
     /// Disconnects because the two nodes' states are incompatible. Retries under a cluster manager; otherwise goes
     /// StandAlone until an operator intervenes.
     pub(in crate::replica) fn refuse_incompatible_state(
@@ -257,6 +229,52 @@ impl Resource {
         self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         if !self.going_down {
             self.start_connecting(peer, RETRY_DELAY);
+        }
+    }
+}
+
+impl Peers {
+    /// True if a reattached local disk must not be compared yet, which could make it a resync target. It may be the
+    /// last in-sync replica, since the log can have dropped a peer that is still connected.
+    pub(super) fn must_delay_comparison(&self, role: Role, lease: &LeaseState) -> bool {
+        lease.is_own_loss_reported() && role == Role::Primary && self.iter().any(|peer| peer.link().is_some())
+    }
+
+    /// Cancels the deferred generations, because the local data is outdated from now on.
+    fn forget_due_generations(&mut self) {
+        let all = self.iter_mut().flat_map(|peer| peer.volumes.iter_mut());
+        all.for_each(|at| at.handshake.generation_due = false);
+    }
+}
+
+impl Volumes {
+    pub(in crate::replica) fn are_disks_up_to_date(&self) -> bool {
+        self.iter().all(|volume| volume.disk_state == DiskState::UpToDate)
+    }
+}
+
+impl Commands {
+    /// Under a cluster manager, the UUID for a generation that DRBD's own rules require. The cluster log may learn of
+    /// it late, or never.
+    pub(in crate::replica) fn interim_generation(
+        &self,
+        role: Role,
+        lease: &LeaseState,
+        random: &mut Random,
+        local: &Volume,
+        volume: VolumeIndex,
+    ) -> Option<GenerationId> {
+        let is_interim = lease.gate().is_managed() && !self.is_being_forced(role, volume);
+        let disk = local.disk.as_ref().filter(|_| is_interim)?;
+        Some(disk.superblock.generations.current.interim(random.next_u64(), role == Role::Primary))
+    }
+
+    /// Replies to `Part` commands once all peer writes are on disk. Called after each event.
+    pub(in crate::replica) fn settle_close(&mut self, out: &mut Output, receiver: &ReceiverState, peers: &Peers) {
+        if !self.awaiting_drain.is_empty() && peers.indices().all(|peer| receiver.is_drained(&peers[peer], peer)) {
+            for id in std::mem::take(&mut self.awaiting_drain) {
+                out.reply_to_command(id, Ok(()));
+            }
         }
     }
 }

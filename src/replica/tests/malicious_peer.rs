@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::replica::connection::reader::{FLOOD_BYTES, FLOOD_PACKETS, META_BACKLOG_MAX};
-use crate::replica::index::PeerIndex;
 use crate::wire::auth::{HmacAlgorithm, hmac};
 
 const SECRET: &[u8] = b"sesame";
@@ -169,7 +168,7 @@ fn source_that_floods_without_a_sync_uuid_is_disconnected() {
         fixture.become_target(&[0]);
         fixture.receive_write(3);
         assert_eq!(flood(&mut fixture, &packet, batch, most), most);
-        assert!(fixture.state().conn < ConnectionState::Connected && fixture.resource.is_drained(PeerIndex(0)));
+        assert!(fixture.state().conn < ConnectionState::Connected && fixture.is_drained());
         assert_eq!([0, 3].map(|block| fixture.block_on_disk(block)), [0; 2]);
     }
 }

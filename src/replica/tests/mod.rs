@@ -195,6 +195,10 @@ struct Fixture {
 }
 
 impl Fixture {
+    fn is_drained(&self) -> bool {
+        self.resource.receiver.is_drained(&self.resource.peers[PeerIndex(0)], PeerIndex(0))
+    }
+
     /// A disconnected node with an attached disk that was in sync with the peer's.
     fn new() -> Self {
         Self::with_settings(settings())

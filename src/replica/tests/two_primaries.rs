@@ -145,9 +145,9 @@ fn a_loss_while_the_covering_write_is_flushed_leaves_nothing_behind() {
     fixture.write(5, 1);
     fixture.peer_sends(Stream::Data, &write_from_peer(1, 77, block(5), 4096));
     fixture.event(Event::Closed { socket: fixture.link[0], reason: "cut".into() });
-    assert!(!fixture.resource.is_drained(PeerIndex(0)));
+    assert!(!fixture.is_drained());
     fixture.release_disk_operations();
-    assert!(fixture.resource.is_drained(PeerIndex(0)) && fixture.all_sent(write_reply_of).is_empty());
+    assert!(fixture.is_drained() && fixture.all_sent(write_reply_of).is_empty());
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn a_loss_before_the_verdict_leaves_nothing_behind() {
     fixture.release_disk_operations();
     assert_eq!((fixture.replies.get(&id), fixture.block_on_disk(5)), (Some(&true), id as u8));
     assert_eq!(fixture.bits(), [5]);
-    assert!(fixture.resource.is_drained(PeerIndex(0)), "a new connection may begin");
+    assert!(fixture.is_drained(), "a new connection may begin");
 }
 
 /// The peer acknowledges the local write before it completes locally. A later peer write simply waits for it.
@@ -444,7 +444,7 @@ fn read_waits_for_a_write_whose_retry_is_pending() {
     fixture.peer_sends(Stream::Meta, &Packet::RetryWrite(ack_of_last_write(&fixture, 2)));
     let read = fixture.read(4, 1);
     fixture.release_disk_operations();
-    assert_eq!((fixture.replies.get(&read), fixture.resource.reads_pending(VolumeIndex(0))), (None, 1));
+    assert_eq!((fixture.replies.get(&read), fixture.resource.requests.reads_pending(VolumeIndex(0))), (None, 1));
     fixture.acknowledge();
     assert_eq!(fixture.replies.get(&read), Some(&true));
 }

@@ -22,7 +22,7 @@
 //! *before* the superblock does. A disk attached with another generation was written elsewhere, and its snapshot is
 //! abandoned.
 //!
-//! `engine` owns the files and their format, and `state::decision` chooses the losing node.
+//! `engine` owns the files and their format, and the rules choose the losing node.
 
 use bytes::Bytes;
 

@@ -4,7 +4,7 @@
 //!   manager ── GrantView ──► views ──► engine ── CopyReport ──► manager
 //! ```
 //!
-//! Not here: the decisions (`replica::multi_copy`, `cluster::grants`), the copy set of a `.res` file (`config`), and
+//! Not here: the decisions (`replica::rules`, `cluster::grants`), the copy set of a `.res` file (`config`), and
 //! changes of the copy set (`storage_commands`).
 
 mod status;

@@ -216,7 +216,7 @@ impl Backing {
             || (superblock.format == Format::V08 && superblock.flags.contains(DeviceFlags::PRIMARY_IND));
         let disk = cx.disk.attached.insert(Disk {
             bitmap: Bitmap::new(blocks, layout.max_peers as usize),
-            slot_map: cx.facts.is_multi_copy.then(|| SlotMap::of(&superblock)),
+            slot_map: cx.facts.has_slot_map.then(|| SlotMap::of(&superblock)),
             log,
             writer: MetadataWriter::default(),
             crashed_primary: crashed && !Mutant::IgnoreCrashedPrimary.active(),

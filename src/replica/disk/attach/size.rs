@@ -33,8 +33,7 @@ pub(super) fn initial_sectors(cx: &Context<'_>, superblock: &Superblock, most: u
         return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message));
     }
     let size = if agreed == 0 { most } else { agreed.min(most) };
-    // Only the Primary changes the size of a multi-copy volume.
-    let size = if wanted == 0 || cx.facts.is_multi_copy && agreed > 0 { size } else { size.min(wanted) };
+    let size = if wanted == 0 || cx.facts.takes_size_from_primary && agreed > 0 { size } else { size.min(wanted) };
     Ok(match exposed_sectors(cx) {
         Some(exposed) => {
             check_fit(exposed, most)?;
@@ -46,7 +45,7 @@ pub(super) fn initial_sectors(cx: &Context<'_>, superblock: &Superblock, most: u
 
 /// The device size already visible to applications or the peer, if any. An attach must not change it.
 fn exposed_sectors(cx: &Context<'_>) -> Option<u64> {
-    if cx.facts.is_multi_copy {
+    if cx.facts.takes_size_from_primary {
         // A copy takes the volume's size when its session begins.
         return None;
     }

@@ -9,10 +9,12 @@
 //! can still reach the disk. Before `Accepted`, the disk is flushed, its activity log counts, and it is Inconsistent unless
 //! it is required. Before the first block of a resync, all blocks of it are durably marked in all slots.
 
+use super::context::Context;
 use super::exchange::Incoming;
 use super::link::is_consistent;
 use super::messages::{Unexpected, expect_that};
 use super::metadata::Change;
+use super::state::MultiCopyState;
 use crate::bitmap::Bitmap;
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::{HandlerId, NodeId};
@@ -22,14 +24,30 @@ use crate::replica::Resource;
 use crate::replica::admin::handler::{Handler, describe_exit};
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::node_set::NodeSet;
+use crate::replica::output::Output;
+use crate::replica::volume::Volume;
 use crate::wire::copy_message::{CopyMessage, SessionTerms};
 
 /// The replication of one volume from the Primary to this node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CopySession {
-    pub(super) peer: PeerIndex,
-    pub(super) terms: SessionTerms,
-    pub(super) stage: CopyStage,
+    peer: PeerIndex,
+    terms: SessionTerms,
+    stage: CopyStage,
+}
+
+impl CopySession {
+    pub(super) fn peer(&self) -> PeerIndex {
+        self.peer
+    }
+
+    pub(super) fn terms(&self) -> SessionTerms {
+        self.terms
+    }
+
+    pub(super) fn stage(&self) -> CopyStage {
+        self.stage
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,25 +70,21 @@ pub(super) enum CopyStage {
     Synchronized,
 }
 
-/// The start of a session.
-impl Resource {
+impl MultiCopyState {
     /// True if this node has accepted a session of the peer for the volume.
     pub(super) fn is_copy_of(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        self.copies.volumes[volume]
-            .session
-            .as_ref()
-            .is_some_and(|it| it.peer == peer && it.stage >= CopyStage::Exchanging)
+        self.volumes[volume].session.as_ref().is_some_and(|it| it.peer == peer && it.stage >= CopyStage::Exchanging)
     }
 
     pub(super) fn copy_stage(&self, volume: VolumeIndex) -> Option<CopyStage> {
-        self.copies.volumes[volume].session.as_ref().map(|session| session.stage)
+        self.volumes[volume].session.as_ref().map(|session| session.stage)
     }
 
-    fn set_copy_stage(&mut self, volume: VolumeIndex, stage: CopyStage) {
-        if let Some(session) = &mut self.copies.volumes[volume].session {
+    fn set_copy_stage(&mut self, out: &mut Output, volume: VolumeIndex, stage: CopyStage) {
+        if let Some(session) = &mut self.volumes[volume].session {
             session.stage = stage;
         }
-        self.note_copy_change();
+        self.note_change(out);
     }
 
     pub(super) fn on_begin_session(
@@ -80,32 +94,76 @@ impl Resource {
         terms: SessionTerms,
     ) -> Result<(), Unexpected> {
         let copies = NodeSet(terms.copies);
-        expect_that(copies.contains(terms.source) && copies.contains(self.settings.node_id) && terms.sectors > 0)?;
-        expect_that(self.copies.volumes[volume].session.is_none_or(|session| session.peer != peer))?;
-        expect_that(self.copies.peers[peer].volumes[volume].offer.replace(terms).is_none())
+        expect_that(copies.contains(terms.source) && copies.contains(self.node_id) && terms.sectors > 0)?;
+        expect_that(self.volumes[volume].session.is_none_or(|session| session.peer != peer))?;
+        expect_that(self.peers[peer].volumes[volume].offer.replace(terms).is_none())
     }
 
+    /// True if the local disk is still the one whose `Status` the Primary has examined.
+    fn fits_terms(&self, local: &Volume, volume: VolumeIndex, terms: SessionTerms) -> bool {
+        let is_trusted = terms.is_compared && !terms.is_full && !Mutant::IgnoreUncomparedBitmap.active();
+        local.own_generation() == Some(terms.expected_generation)
+            && local.disk.as_ref().is_some_and(|disk| disk.capacity() >= terms.sectors)
+            && (is_consistent(local.disk_state) || !terms.is_required && !is_trusted)
+            && (terms.is_full || self.volumes[volume].invalidations.is_empty())
+    }
+
+    /// True if the Primary waits for this copy, as far as this node knows.
+    pub(super) fn is_synchronous(&self, session: CopySession) -> bool {
+        let members = &self.members;
+        members.counted.contains(self.node_id) || members.local.contains(self.node_of(session.peer))
+    }
+
+    pub(super) fn on_bitmap_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        node: NodeId,
+        blocks: u64,
+    ) -> Result<(), Unexpected> {
+        let is_sending = self.peers[peer].volumes[volume].transfers.is_sending();
+        expect_that(!is_sending && (1..=cx.volumes[volume].blocks()).contains(&blocks))?;
+        self.begin_sending_slot(cx, volume, peer, node, blocks)
+    }
+}
+
+/// The start of a session.
+impl Resource {
     pub(super) fn settle_copy_session(&mut self, volume: VolumeIndex) {
         self.peers.indices().for_each(|peer| self.settle_offer(volume, peer));
-        let Some(session) = self.copies.volumes[volume].session else { return };
+        let Some(session) = self.rules.copies().volumes[volume].session else { return };
         match session.stage {
-            CopyStage::Sizing if !self.is_size_changing(volume) => self.commit_session(volume, session.terms),
-            _ if self.is_committing(volume) => {}
+            CopyStage::Sizing
+                if !self.rules.copies().volumes[volume].growth.is_size_changing(&self.volumes[volume]) =>
+            {
+                self.commit_session(volume, session.terms)
+            }
+            _ if self.rules.copies().volumes[volume].commits.is_committing() => {}
             CopyStage::Committing => self.accept_session(volume, session),
             CopyStage::Marking => self.begin_copy_resync(volume, session.peer),
             CopyStage::Draining(end) => self.finish_when_drained(volume, session, end),
             CopyStage::Finishing => {
-                self.run_handler(Handler::AfterResyncTarget, Some(volume), Some(session.peer));
+                self.commands.run_handler(
+                    &mut self.out,
+                    &self.settings,
+                    Handler::AfterResyncTarget,
+                    Some(volume),
+                    Some(session.peer),
+                );
                 self.report_synced(volume, session.peer);
             }
-            CopyStage::Synchronized => self.report_size_if_due(volume, session.peer),
+            CopyStage::Synchronized => self
+                .with_copies(|copies, cx| copies.volumes[volume].growth.report_size_if_due(cx, volume, session.peer)),
             CopyStage::Handler(_) | CopyStage::Sizing | CopyStage::Exchanging | CopyStage::Resyncing => {}
         }
     }
 
     /// Begins the session that a peer has offered, refuses it, or lets it wait.
     fn settle_offer(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let (Some(terms), Some(view)) = (self.copies.peers[peer].volumes[volume].offer, &self.copies.view) else {
+        let (Some(terms), Some(view)) =
+            (self.rules.copies().peers[peer].volumes[volume].offer, &self.rules.copies().view)
+        else {
             return;
         };
         if terms.epoch > view.epoch {
@@ -114,24 +172,35 @@ impl Resource {
         }
         let is_holder =
             view.holder.as_ref() == Some(&self.peers[peer].settings.name) || Mutant::AcceptOldSession.active();
-        if !is_holder || terms.epoch < self.lowest_accepted_epoch() {
+        if !is_holder || terms.epoch < self.rules.copies().lowest_accepted_epoch() {
             return self.close_session(peer, "its grant has been superseded");
         }
-        if let Some(other) = self.copies.volumes[volume].session {
+        if let Some(other) = self.rules.copies().volumes[volume].session {
             self.close_session(other.peer, "its grant has been superseded");
         }
-        if self.role == Role::Primary || self.is_storing_promotion() || !self.is_quiet(volume, Some(peer)) {
-            return self.copies.schedule.poll();
+        if self.role == Role::Primary
+            || self.rules.copies().is_storing_promotion()
+            || !self.is_quiet(volume, Some(peer))
+        {
+            return self.rules.copies_mut().schedule.poll();
         }
-        if !self.fits_terms(volume, terms) {
+        if !self.rules.copies().fits_terms(&self.volumes[volume], volume, terms) {
             return self.close_session(peer, "the local disk has changed since the Primary examined it");
         }
-        self.copies.peers[peer].volumes[volume].offer = None;
-        self.copies.volumes[volume].session = Some(CopySession { peer, terms, stage: CopyStage::Sizing });
+        self.rules.copies_mut().peers[peer].volumes[volume].offer = None;
+        self.rules.copies_mut().volumes[volume].session = Some(CopySession { peer, terms, stage: CopyStage::Sizing });
         let becomes_inconsistent = !terms.is_required && is_consistent(self.volumes[volume].disk_state);
-        let run = becomes_inconsistent.then(|| self.run_handler(Handler::BeforeResyncTarget, Some(volume), Some(peer)));
+        let run = becomes_inconsistent.then(|| {
+            self.commands.run_handler(
+                &mut self.out,
+                &self.settings,
+                Handler::BeforeResyncTarget,
+                Some(volume),
+                Some(peer),
+            )
+        });
         match run.flatten() {
-            Some(id) => self.set_copy_stage(volume, CopyStage::Handler(id)),
+            Some(id) => self.rules.copies_mut().set_copy_stage(&mut self.out, volume, CopyStage::Handler(id)),
             None => self.take_session_size(volume, terms),
         }
     }
@@ -139,37 +208,28 @@ impl Resource {
     /// True if nothing from an earlier session can still change the volume's data or size. The earlier connection of the
     /// `current` peer was drained before this one began.
     pub(super) fn is_quiet(&self, volume: VolumeIndex, current: Option<PeerIndex>) -> bool {
-        self.peers.indices().all(|peer| Some(peer) == current || self.is_drained(peer))
+        self.peers.indices().all(|peer| Some(peer) == current || self.receiver.is_drained(&self.peers[peer], peer))
             && !self.resync.may_write(volume)
-            && !self.is_size_changing(volume)
-    }
-
-    /// True if the local disk is still the one whose `Status` the Primary has examined.
-    fn fits_terms(&self, volume: VolumeIndex, terms: SessionTerms) -> bool {
-        let state = &self.volumes[volume];
-        let is_trusted = terms.is_compared && !terms.is_full && !Mutant::IgnoreUncomparedBitmap.active();
-        self.own_generation(volume) == Some(terms.expected_generation)
-            && state.disk.as_ref().is_some_and(|disk| disk.capacity() >= terms.sectors)
-            && (is_consistent(state.disk_state) || !terms.is_required && !is_trusted)
-            && (terms.is_full || self.copies.volumes[volume].invalidations.is_empty())
+            && !self.rules.copies().volumes[volume].growth.is_size_changing(&self.volumes[volume])
     }
 
     pub(in crate::replica) fn on_session_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
         for volume in self.volumes.indices() {
-            let session = self.copies.volumes[volume].session.filter(|it| it.stage == CopyStage::Handler(id));
+            let session = self.rules.copies().volumes[volume].session.filter(|it| it.stage == CopyStage::Handler(id));
             let Some(CopySession { peer, terms, .. }) = session else { continue };
             if exit == Some(0) {
                 return self.take_session_size(volume, terms);
             }
             let reason = format!("the resync cannot begin: the before-resync-target handler {}", describe_exit(exit));
             self.abort_session(peer, &reason);
-            self.copies.handler_failure = Some(reason);
+            self.rules.copies_mut().handler_failure = Some(reason);
         }
     }
 
     fn take_session_size(&mut self, volume: VolumeIndex, terms: SessionTerms) {
-        self.copies.handler_failure = None;
-        self.set_copy_stage(volume, CopyStage::Sizing);
+        let copies = self.rules.copies_mut();
+        copies.handler_failure = None;
+        copies.set_copy_stage(&mut self.out, volume, CopyStage::Sizing);
         if terms.is_full || !is_consistent(self.volumes[volume].disk_state) {
             // The added space is marked and copied. An Inconsistent disk may be smaller because it was truncated.
             self.set_size(volume, terms.sectors, true);
@@ -180,7 +240,7 @@ impl Resource {
     }
 
     fn commit_session(&mut self, volume: VolumeIndex, terms: SessionTerms) {
-        self.set_copy_stage(volume, CopyStage::Committing);
+        self.rules.copies_mut().set_copy_stage(&mut self.out, volume, CopyStage::Committing);
         self.prepare_slots(volume, NodeSet(terms.copies), terms.must_merge, terms.is_full);
         self.volumes[volume].store.on_resync_started();
         if terms.is_full {
@@ -196,16 +256,21 @@ impl Resource {
 
     fn accept_session(&mut self, volume: VolumeIndex, CopySession { peer, terms, .. }: CopySession) {
         if terms.is_full {
-            self.end_invalidations(volume, &Ok(()));
+            self.rules.copies_mut().end_invalidations(&mut self.out, volume, &Ok(()));
         }
         self.send_copy_message(volume, peer, CopyMessage::Accepted);
         if terms.source == self.settings.node_id {
             return self.become_synchronized(volume);
         }
-        self.set_copy_stage(volume, CopyStage::Exchanging);
-        self.expect_bitmap(volume, peer, Incoming::PrimarySlot);
+        self.rules.copies_mut().set_copy_stage(&mut self.out, volume, CopyStage::Exchanging);
+        self.rules.copies_mut().peers[peer].volumes[volume].transfers.expect_bitmap(
+            &self.volumes[volume],
+            &self.peers[peer],
+            Incoming::PrimarySlot,
+        );
         if !terms.is_compared && !terms.is_full {
-            self.begin_sending_slot(volume, peer, terms.source, self.blocks(volume))
+            let blocks = self.volumes[volume].blocks();
+            self.with_copies(|copies, cx| copies.begin_sending_slot(cx, volume, peer, terms.source, blocks))
                 .expect("every other copy has a slot");
         }
     }
@@ -216,23 +281,23 @@ impl Resource {
     /// Takes the Primary's slot, which has every block that differs from the source. The resync will change those blocks, so
     /// they are marked for every other copy too.
     pub(super) fn on_bitmap_of_primary(&mut self, volume: VolumeIndex, received: &Bitmap) {
-        let Some(CopySession { terms, .. }) = self.copies.volumes[volume].session else { return };
+        let Some(CopySession { terms, .. }) = self.rules.copies().volumes[volume].session else { return };
         if let Some((bitmap, slot)) = self.local_disk(volume).slot_mut(terms.source) {
             bitmap.clear_all(slot);
         }
         let others = NodeSet(terms.copies).without(self.settings.node_id);
         let marked = if Mutant::TargetMarksOneSlot.active() { NodeSet::of(terms.source) } else { others };
-        marked.iter().for_each(|node| self.merge_into_slot(volume, node, received));
+        marked.iter().for_each(|node| self.local_disk(volume).merge_into_slot(node, received));
         if received.count(0) == 0 {
             return self.end_copy_resync(volume);
         }
-        self.set_copy_stage(volume, CopyStage::Marking);
+        self.rules.copies_mut().set_copy_stage(&mut self.out, volume, CopyStage::Marking);
         self.commit_metadata(volume, Change::default());
     }
 
     fn begin_copy_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        self.set_copy_stage(volume, CopyStage::Resyncing);
-        let rate = self.session_rate(volume, peer);
+        self.rules.copies_mut().set_copy_stage(&mut self.out, volume, CopyStage::Resyncing);
+        let rate = self.rules.resync_rate(volume, peer, &self.volumes[volume]);
         if let Some(start) = self.with_syncer(volume, peer, |syncer, context| syncer.start_target(context, rate)) {
             start.log(&mut self.out);
         }
@@ -242,38 +307,34 @@ impl Resource {
 
     /// Handles the end of the copying, when the Primary has processed every acknowledgement.
     pub(in crate::replica) fn on_copy_resynced(&mut self, volume: VolumeIndex) {
-        let Some(CopySession { peer, .. }) = self.copies.volumes[volume].session else { return };
+        let Some(CopySession { peer, .. }) = self.rules.copies().volumes[volume].session else { return };
         let summary = self.peers[peer].volumes[volume].resync.finish(self.out.now);
         summary.log_on_target(&mut self.out, self.volumes[volume].settings.number);
         if self.bits_left(volume, peer) > 0 {
             return self.abort_session(peer, "the resync could not copy every block");
         }
-        self.write_cleared_bits(volume);
+        self.volumes[volume].write_cleared_bits(&mut self.out);
         self.end_copy_resync(volume);
     }
 
     fn end_copy_resync(&mut self, volume: VolumeIndex) {
-        let Some(CopySession { peer, .. }) = self.copies.volumes[volume].session else { return };
+        let Some(CopySession { peer, .. }) = self.rules.copies().volumes[volume].session else { return };
         if is_consistent(self.volumes[volume].disk_state) {
             self.report_synced(volume, peer);
         } else {
-            self.set_copy_stage(volume, CopyStage::Draining(self.copies.volumes[volume].received.next_number()));
+            let stage = CopyStage::Draining(self.rules.copies().volumes[volume].received.next_number());
+            self.rules.copies_mut().set_copy_stage(&mut self.out, volume, stage);
         }
     }
 
     fn finish_when_drained(&mut self, volume: VolumeIndex, session: CopySession, end: u64) {
-        if !self.copies.volumes[volume].received.is_done_before(end) {
-            return self.copies.schedule.poll();
+        let copies = self.rules.copies_mut();
+        if !copies.volumes[volume].received.is_done_before(end) {
+            return copies.schedule.poll();
         }
-        self.set_copy_stage(volume, CopyStage::Finishing);
-        let disk = if self.is_synchronous(session) { DiskState::UpToDate } else { DiskState::Outdated };
+        copies.set_copy_stage(&mut self.out, volume, CopyStage::Finishing);
+        let disk = if copies.is_synchronous(session) { DiskState::UpToDate } else { DiskState::Outdated };
         self.commit_metadata(volume, Change { generation: None, disk: Some(disk) });
-    }
-
-    /// True if the Primary waits for this copy, as far as this node knows.
-    pub(super) fn is_synchronous(&self, session: CopySession) -> bool {
-        let members = &self.copies.members;
-        members.counted.contains(self.settings.node_id) || members.local.contains(self.node_of(session.peer))
     }
 
     fn report_synced(&mut self, volume: VolumeIndex, peer: PeerIndex) {
@@ -282,9 +343,9 @@ impl Resource {
     }
 
     fn become_synchronized(&mut self, volume: VolumeIndex) {
-        self.set_copy_stage(volume, CopyStage::Synchronized);
+        self.rules.copies_mut().set_copy_stage(&mut self.out, volume, CopyStage::Synchronized);
         self.resync.crashed_copies.remove(&volume);
-        self.copies.own_lag.on_synchronized(self.out.now);
+        self.rules.copies_mut().own_lag.on_synchronized(self.out.now);
         self.settle_secondary_disk(volume);
     }
 
@@ -294,37 +355,28 @@ impl Resource {
         generation: GenerationId,
         copies: NodeSet,
     ) -> Result<(), Unexpected> {
-        let session = self.copies.volumes[volume].session.ok_or(Unexpected)?;
+        let session = self.rules.copies().volumes[volume].session.ok_or(Unexpected)?;
         // A running resync needs the source's slot.
         let keeps_source = copies.contains(session.terms.source) || session.stage > CopyStage::Resyncing;
         expect_that(session.stage > CopyStage::Exchanging && keeps_source)?;
-        self.assign_slots(volume, copies);
+        self.volumes[volume].assign_slots(&mut self.out, &self.settings, copies);
         self.commit_metadata(volume, Change { generation: Some(generation), disk: None });
         Ok(())
     }
 
-    pub(super) fn on_bitmap_request(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        node: NodeId,
-        blocks: u64,
-    ) -> Result<(), Unexpected> {
-        let is_sending = self.copies.peers[peer].volumes[volume].transfers.is_sending();
-        expect_that(!is_sending && (1..=self.blocks(volume)).contains(&blocks))?;
-        self.begin_sending_slot(volume, peer, node, blocks)
-    }
-
     /// Ends the session of a link that has ended, if this node is its copy.
     pub(super) fn end_copy_session(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let state = &mut self.copies.volumes[volume];
+        let state = &mut self.rules.copies_mut().volumes[volume];
         let Some(session) = state.session.take_if(|session| session.peer == peer) else { return };
         state.commits.cancel();
         state.growth.cancel();
-        if session.stage == CopyStage::Synchronized && self.is_synchronous(session) {
-            self.copies.own_lag.on_synchronized(self.peers[peer].connection.away_since().unwrap_or(self.out.now));
+        if session.stage == CopyStage::Synchronized && self.rules.copies().is_synchronous(session) {
+            self.rules
+                .copies_mut()
+                .own_lag
+                .on_synchronized(self.peers[peer].connection.away_since().unwrap_or(self.out.now));
         }
-        self.mark_received_writes(volume);
+        self.with_copies(|copies, cx| copies.mark_received_writes(cx, volume));
         // Only now, because this clears PRIMARY_IND once the marks are on the disk.
         self.refresh_superblock(volume);
     }

@@ -9,6 +9,7 @@
 use super::copy::CopyStage;
 use super::link::{is_attached, is_consistent};
 use super::primary::Stage;
+use super::state::MultiCopyState;
 use crate::metadata::flags::DeviceFlags;
 use crate::model::copies::DiskMatch;
 use crate::model::ids::CommandId;
@@ -18,6 +19,32 @@ use crate::replica::action::LogLevel;
 use crate::replica::disk::attach::SizeConflict;
 use crate::replica::disk::error::Attempt;
 use crate::replica::index::VolumeIndex;
+use crate::replica::volume::Volume;
+
+impl MultiCopyState {
+    /// Whether the view has the local copy in the in-sync set. `None` without a view.
+    pub(in crate::replica) fn is_listed_in_sync(&self) -> Option<bool> {
+        self.view.as_ref().map(|_| self.members.counted.contains(self.node_id))
+    }
+
+    /// True if the online members of the in-sync set on other nodes are too few to serve.
+    pub(in crate::replica) fn do_other_copies_lack_minimum(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| {
+            let others = view.counted.difference(&view.offline).filter(|node| **node != self.node_name);
+            others.count() < view.set.minimum(view.set.site)
+        })
+    }
+
+    pub(in crate::replica) fn is_promoting(&self) -> bool {
+        self.promotion.is_some()
+    }
+
+    /// How the generation on the local disk relates to the grant record. `None` without a disk or a view.
+    pub(super) fn classify_own(&self, volume: &Volume) -> Option<DiskMatch> {
+        let (number, generation) = (volume.settings.number.0, volume.own_generation()?);
+        Some(self.view.as_ref()?.generations.classify(number, &self.node_name, generation))
+    }
+}
 
 impl Resource {
     /// Takes a disk whose metadata is ready into use, with the size in its superblock.
@@ -35,9 +62,9 @@ impl Resource {
             return self.run_backing(volume, |backing, cx| backing.fail_attach(cx, command, refusal));
         }
         // The disk record describes one peer, and would be out of date if the volume became a pair again.
-        self.forget_peer_disk(volume);
+        self.volumes[volume].forget_peer_disk();
         self.assign_disk_state(volume, state);
-        self.reply_to_command(command, Ok(()));
+        self.out.reply_to_command(command, Ok(()));
     }
 
     pub(in crate::replica) fn assign_disk_state(&mut self, volume: VolumeIndex, new: DiskState) {
@@ -45,8 +72,8 @@ impl Resource {
         if old == new {
             return;
         }
-        self.log(LogLevel::Info, format!("volume {}: disk: {old} -> {new}", self.volumes[volume].settings.number));
-        self.note_copy_change();
+        self.out.log(LogLevel::Info, format!("volume {}: disk: {old} -> {new}", self.volumes[volume].settings.number));
+        self.rules.note_change(&mut self.out);
         self.refresh_superblock(volume);
         if is_attached(old) && !is_attached(new) {
             self.on_own_disk_lost(volume);
@@ -55,11 +82,11 @@ impl Resource {
 
     fn on_own_disk_lost(&mut self, volume: VolumeIndex) {
         let reason = "the local disk has failed or was detached";
-        let state = &mut self.copies.volumes[volume];
+        let state = &mut self.rules.copies_mut().volumes[volume];
         state.commits.cancel();
         state.growth.cancel();
         if let Some(session) = state.session {
-            self.close_session(session.peer, reason);
+            self.close_session(session.peer(), reason);
         }
         self.cancel_stored_promotion(reason);
         self.lose_source(reason);
@@ -67,50 +94,28 @@ impl Resource {
 
     /// Drops the disk after a failed operation, whatever `on-io-error` says. A failed read keeps the only good copy.
     pub(in crate::replica) fn apply_multi_copy_error_policy(&mut self, volume: VolumeIndex, attempt: Attempt) {
+        let copies = self.rules.copies();
         let has_other_copy = match self.role {
-            Role::Primary => !(self.copies_at(Stage::Resyncing) & self.copies.members.counted).is_empty(),
-            _ => !self.copies.members.counted.without(self.settings.node_id).is_empty(),
+            Role::Primary => !(copies.copies_at(Stage::Resyncing) & copies.members.counted).is_empty(),
+            _ => !copies.members.counted.without(self.settings.node_id).is_empty(),
         };
         if attempt != Attempt::Read || has_other_copy {
             self.fail_disk(volume);
         }
     }
 
-    /// Whether the view has the local copy in the in-sync set. `None` without a view.
-    pub(in crate::replica) fn is_listed_in_sync(&self) -> Option<bool> {
-        self.copies.view.as_ref().map(|_| self.copies.members.counted.contains(self.settings.node_id))
-    }
-
-    /// True if the online members of the in-sync set on other nodes are too few to serve.
-    pub(in crate::replica) fn do_other_copies_lack_minimum(&self) -> bool {
-        self.copies.view.as_ref().is_some_and(|view| {
-            let others = view.counted.difference(&view.offline).filter(|node| **node != self.settings.node_name);
-            others.count() < view.set.minimum(view.set.site)
-        })
-    }
-
-    pub(in crate::replica) fn has_multi_copy_promotion(&self) -> bool {
-        self.copies.promotion.is_some()
-    }
-
-    /// How the generation on the local disk relates to the grant record. `None` without a disk or a view.
-    pub(super) fn classify_own(&self, volume: VolumeIndex) -> Option<DiskMatch> {
-        let (number, generation) = (self.volumes[volume].settings.number.0, self.own_generation(volume)?);
-        Some(self.copies.view.as_ref()?.generations.classify(number, &self.settings.node_name, generation))
-    }
-
     /// Makes the consistent disk of a Secondary UpToDate or Outdated.
     pub(super) fn settle_secondary_disk(&mut self, volume: VolumeIndex) {
-        let is_decided_here =
-            self.role == Role::Secondary && self.copies.view.is_some() && !self.is_storing_promotion();
+        let copies = self.rules.copies();
+        let is_decided_here = self.role == Role::Secondary && copies.view.is_some() && !copies.is_storing_promotion();
         if !is_decided_here || !is_consistent(self.volumes[volume].disk_state) {
             return;
         }
-        let is_counted = self.copies.members.counted.contains(self.settings.node_id)
-            && matches!(self.classify_own(volume), Some(DiskMatch::Current(_)));
-        let is_mirrored = self.copies.volumes[volume]
+        let is_counted = copies.members.counted.contains(self.settings.node_id)
+            && matches!(copies.classify_own(&self.volumes[volume]), Some(DiskMatch::Current(_)));
+        let is_mirrored = copies.volumes[volume]
             .session
-            .is_some_and(|it| it.stage >= CopyStage::Finishing && self.is_synchronous(it));
+            .is_some_and(|it| it.stage() >= CopyStage::Finishing && copies.is_synchronous(it));
         self.assign_disk_state(
             volume,
             if is_counted || is_mirrored { DiskState::UpToDate } else { DiskState::Outdated },

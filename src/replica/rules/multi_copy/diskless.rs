@@ -8,11 +8,13 @@
 
 use std::time::Duration;
 
+use super::context::Context;
 use super::exchange::Incoming;
 use super::link::is_consistent;
 use super::members::node_id_of;
 use super::primary::Readiness;
 use super::role::Source;
+use super::state::MultiCopyState;
 use crate::bitmap::Bitmap;
 use crate::model::copies::DiskMatch;
 use crate::model::ids::NodeId;
@@ -21,79 +23,82 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::disk::slots::MemoryMarks;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::node_set::NodeSet;
+use crate::replica::output::Output;
+use crate::replica::volume::Volumes;
 use crate::wire::copy_message::CopyMessage;
 
 /// How long a diskless Primary waits for a better source that is online. One that has restarted may have lost its cache.
 pub(super) const SOURCE_WAIT: Duration = Duration::from_secs(1);
 
-impl Resource {
+impl MultiCopyState {
     /// The peer whose copy this diskless Primary reads.
     pub(in crate::replica) fn source_peer(&self) -> Option<PeerIndex> {
-        match self.copies.period.as_ref()?.source {
+        match self.period.as_ref()?.source {
             Source::Peer(peer) => Some(peer),
             _ => None,
         }
     }
 
-    fn set_source(&mut self, source: Source) {
-        if let Some(period) = &mut self.copies.period {
+    fn set_source(&mut self, out: &mut Output, source: Source) {
+        if let Some(period) = &mut self.period {
             period.source = source;
         }
-        self.note_copy_change();
+        self.note_change(out);
     }
 
     /// The online members of the in-sync set in this site, best first.
     pub(super) fn source_candidates(&self) -> impl Iterator<Item = PeerIndex> {
-        let members = &self.copies.members;
+        let members = &self.members;
         let usable = (members.counted & members.local & members.others) - members.offline;
-        let nodes =
-            self.copies.view.iter().flat_map(|view| view.sources.iter().filter_map(|node| node_id_of(view, node)));
+        let nodes = self.view.iter().flat_map(|view| view.sources.iter().filter_map(|node| node_id_of(view, node)));
         nodes.filter(move |node| usable.contains(*node)).filter_map(|node| self.peer_of(node))
     }
 
     /// True if the peer reports a consistent disk with a current generation for every volume.
-    pub(super) fn has_current_disks(&self, peer: PeerIndex) -> bool {
-        self.copies.peers[peer].volumes.entries().all(|(volume, at)| {
+    pub(super) fn has_current_disks(&self, volumes: &Volumes, peer: PeerIndex) -> bool {
+        self.peers[peer].volumes.entries().all(|(volume, at)| {
             at.status.is_some_and(|status| is_consistent(status.disk))
-                && matches!(self.classify_peer(volume, peer), Some(DiskMatch::Current(_)))
+                && matches!(self.classify_peer(&volumes[volume], volume, peer), Some(DiskMatch::Current(_)))
         })
     }
 
-    pub(super) fn choose_source(&mut self) {
-        let Some(Source::Choosing { until }) = self.copies.period.as_ref().map(|period| period.source) else { return };
+    pub(super) fn choose_source(&mut self, cx: &mut Context<'_>) {
+        let Some(Source::Choosing { until }) = self.period.as_ref().map(|period| period.source) else { return };
         let is_ready = |peer: &PeerIndex| {
-            let state = &self.copies.peers[*peer];
+            let state = &self.peers[*peer];
             let is_invalidated = state.volumes.iter().filter_map(|at| at.status).any(|status| status.wants_full_resync);
-            self.has_current_status(*peer) && self.has_current_disks(*peer) && !state.is_primary && !is_invalidated
+            self.has_current_status(*peer)
+                && self.has_current_disks(cx.volumes, *peer)
+                && !state.is_primary
+                && !is_invalidated
         };
         let Some(peer) = self.source_candidates().find(is_ready) else { return };
         let is_best = self.source_candidates().next() == Some(peer);
-        if !is_best && !self.copies.schedule.is_reached(self.out.now, until) {
+        if !is_best && !self.schedule.is_reached(cx.out.now, until) {
             return;
         }
-        self.set_source(Source::Starting(peer));
+        self.set_source(cx.out, Source::Starting(peer));
         for volume in self.volumes.indices() {
-            let status = self.copies.peers[peer].volumes[volume].status;
-            self.volumes[volume].device_sectors = status.map_or(0, |status| status.sectors.min(status.capacity));
-            self.volumes[volume].memory_marks = Some(MemoryMarks::new(self.blocks(volume), self.copies.members.others));
-            self.begin_session(volume, peer, self.node_of(peer));
+            let status = self.peers[peer].volumes[volume].status;
+            cx.volumes[volume].device_sectors = status.map_or(0, |status| status.sectors.min(status.capacity));
+            cx.volumes[volume].memory_marks = Some(MemoryMarks::new(cx.volumes[volume].blocks(), self.members.others));
+            self.begin_session(cx, volume, peer, self.node_of(peer));
         }
     }
 
     /// Takes the chosen copy as the source once it has accepted the session of every volume.
-    pub(super) fn on_source_accepted(&mut self, peer: PeerIndex) {
+    pub(super) fn on_source_accepted(&mut self, out: &mut Output, peer: PeerIndex) {
         if self.is_synchronized(peer) {
             let node = self.node_of(peer);
-            self.copies.volumes.iter_mut().for_each(|volume| volume.comparisons.compared.insert(node));
-            self.read_from(peer);
+            self.volumes.iter_mut().for_each(|volume| volume.comparisons.on_compared(node));
+            self.read_from(out, peer);
         }
     }
 
-    fn read_from(&mut self, peer: PeerIndex) {
-        self.set_source(Source::Peer(peer));
-        self.copies.volumes.iter_mut().for_each(|volume| volume.comparisons.fetched = NodeSet::EMPTY);
-        self.log(LogLevel::Info, format!("this node reads the copy on {}", self.peers[peer].settings.name));
+    fn read_from(&mut self, out: &mut Output, peer: PeerIndex) {
+        self.set_source(out, Source::Peer(peer));
+        self.volumes.iter_mut().for_each(|volume| volume.comparisons.on_source_changed());
+        out.log(LogLevel::Info, format!("this node reads the copy on {}", self.peers[peer].name));
     }
 
     /// The copy that could replace the source now.
@@ -101,50 +106,65 @@ impl Resource {
         self.source_candidates().find(|peer| self.is_synchronized(*peer) && Some(*peer) != self.source_peer())
     }
 
-    /// Replaces the source if it is the peer whose link has ended.
-    pub(super) fn replace_source_if_lost(&mut self, peer: PeerIndex) {
-        if self.copies.period.as_ref().is_some_and(|period| period.source == Source::Starting(peer)) {
-            // Nothing has been read or written yet.
-            return self.set_source(Source::Choosing { until: self.out.now + SOURCE_WAIT });
-        }
-        if self.source_peer() != Some(peer) {
-            return;
-        }
-        let reason = "the copy that the Primary reads is lost";
-        let Some(next) = self.next_source() else { return self.lose_source(reason) };
-        self.read_from(next);
-        self.close_sessions(reason, |resource, peer| {
-            !resource.is_synchronized(peer) && !Mutant::ResyncOutlivesSource.active()
-        });
-    }
-
     /// Requests the source's slots for a copy that is not compared. Returns true when no volume needs one.
-    pub(super) fn fetch_source_slots(&mut self, peer: PeerIndex) -> bool {
+    pub(super) fn fetch_source_slots(&mut self, cx: &mut Context<'_>, peer: PeerIndex) -> bool {
         let Some(source) = self.source_peer() else { return true };
         let (node, mut has_all) = (self.node_of(peer), true);
         for volume in self.volumes.indices() {
-            let comparisons = &self.copies.volumes[volume].comparisons;
-            let is_full = matches!(self.readiness(volume, peer), Readiness::Ready { is_full: true, .. });
-            if is_full || (comparisons.compared | comparisons.fetched).contains(node) {
+            let comparisons = &self.volumes[volume].comparisons;
+            let is_full =
+                matches!(self.readiness(&cx.volumes[volume], volume, peer), Readiness::Ready { is_full: true, .. });
+            if is_full || comparisons.has_slot_for(node) {
                 continue;
             }
             has_all = false;
-            if !self.copies.peers[source].volumes[volume].transfers.is_receiving() {
-                self.expect_bitmap(volume, source, Incoming::SourceSlotFor(node));
-                self.send_copy_message(
+            if !self.peers[source].volumes[volume].transfers.is_receiving() {
+                self.peers[source].volumes[volume].transfers.expect_bitmap(
+                    &cx.volumes[volume],
+                    &cx.peers[source],
+                    Incoming::SourceSlotFor(node),
+                );
+                cx.send_copy_message(
                     volume,
                     source,
-                    CopyMessage::RequestBitmap { node, blocks: self.blocks(volume) },
+                    CopyMessage::RequestBitmap { node, blocks: cx.volumes[volume].blocks() },
                 );
             }
         }
         has_all
     }
 
-    pub(super) fn on_bitmap_of_source(&mut self, volume: VolumeIndex, node: NodeId, bitmap: &Bitmap) {
-        if self.copies.members.others.contains(node) {
-            self.merge_into_slot(volume, node, bitmap);
-            self.copies.volumes[volume].comparisons.fetched.insert(node);
+    pub(super) fn on_bitmap_of_source(
+        &mut self,
+        cx: &mut Context<'_>,
+        volume: VolumeIndex,
+        node: NodeId,
+        bitmap: &Bitmap,
+    ) {
+        if self.members.others.contains(node) {
+            cx.local_disk(volume).merge_into_slot(node, bitmap);
+            self.volumes[volume].comparisons.on_slot_fetched(node);
         }
+    }
+}
+
+impl Resource {
+    /// Replaces the source if it is the peer whose link has ended.
+    pub(super) fn replace_source_if_lost(&mut self, peer: PeerIndex) {
+        let copies = self.rules.copies_mut();
+        if copies.period.as_ref().is_some_and(|period| period.source == Source::Starting(peer)) {
+            // Nothing has been read or written yet.
+            let source = Source::Choosing { until: self.out.now + SOURCE_WAIT };
+            return copies.set_source(&mut self.out, source);
+        }
+        if copies.source_peer() != Some(peer) {
+            return;
+        }
+        let reason = "the copy that the Primary reads is lost";
+        let Some(next) = copies.next_source() else { return self.lose_source(reason) };
+        copies.read_from(&mut self.out, next);
+        self.close_sessions(reason, |copies, peer| {
+            !copies.is_synchronized(peer) && !Mutant::ResyncOutlivesSource.active()
+        });
     }
 }

@@ -3,12 +3,17 @@
 //! The sender works on a snapshot of the slot, and the receiver collects the bits apart from its own. A transfer therefore
 //! takes effect at one instant, and no change of the slots or of the size can disturb it.
 
+use super::context::Context;
 use super::messages::Unexpected;
+use super::state::MultiCopyState;
 use crate::bitmap::Bitmap;
 use crate::model::ids::NodeId;
 use crate::replica::Resource;
+use crate::replica::disk::io::LocalDisk;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::Peer;
 use crate::replica::resync::bitmap_exchange::{Merge, QUEUED_BYTES_MAX, Slot};
+use crate::replica::volume::Volume;
 use crate::wire::bitmap_transfer::{BitmapReceiver, BitmapSender};
 use crate::wire::framing::Stream;
 use crate::wire::packet::Packet;
@@ -39,36 +44,59 @@ impl Transfers {
     pub(super) fn is_receiving(&self) -> bool {
         self.incoming.is_some()
     }
+
+    /// Expects the peer to send a bitmap of the volume's size.
+    pub(super) fn expect_bitmap(&mut self, volume: &Volume, peer: &Peer, incoming: Incoming) {
+        let blocks = volume.blocks();
+        let transfer = (BitmapReceiver::new(blocks, peer.version()), Bitmap::new(blocks, 1), incoming);
+        self.incoming = Some(Box::new(transfer));
+    }
 }
 
-impl Resource {
+impl Volume {
     /// The number of blocks of a volume.
-    pub(super) fn blocks(&self, volume: VolumeIndex) -> u64 {
-        self.volumes[volume].device_sectors.div_ceil(crate::model::units::BLOCK_SECTORS)
+    pub(super) fn blocks(&self) -> u64 {
+        self.device_sectors.div_ceil(crate::model::units::BLOCK_SECTORS)
     }
+}
 
+impl MultiCopyState {
     /// Starts sending the first `blocks` bits of the slot for `node`, which must exist.
     pub(super) fn begin_sending_slot(
         &mut self,
+        cx: &mut Context<'_>,
         volume: VolumeIndex,
         peer: PeerIndex,
         node: NodeId,
         blocks: u64,
     ) -> Result<(), Unexpected> {
-        let (bitmap, slot) = self.volumes[volume].slot(node).ok_or(Unexpected)?;
+        let (bitmap, slot) = cx.volumes[volume].slot(node).ok_or(Unexpected)?;
         let mut snapshot = Bitmap::new(blocks, 1);
         snapshot.merge(0, bitmap, slot);
-        let sender = BitmapSender::new(blocks, self.version(peer), self.peers[peer].settings.use_rle);
-        self.copies.peers[peer].volumes[volume].transfers.outgoing = Some(Box::new((sender, snapshot)));
-        self.note_copy_change();
+        let sender = BitmapSender::new(blocks, cx.peers[peer].version(), cx.peers[peer].settings.use_rle);
+        self.peers[peer].volumes[volume].transfers.outgoing = Some(Box::new((sender, snapshot)));
+        self.note_change(cx.out);
         Ok(())
     }
+}
 
+impl LocalDisk<'_> {
+    /// Sets the bits of a received bitmap in the slot for `node`, if it still has one.
+    pub(super) fn merge_into_slot(&mut self, node: NodeId, received: &Bitmap) {
+        if let Some((bitmap, slot)) = self.slot_mut(node) {
+            bitmap.merge(slot, received, 0);
+        }
+    }
+}
+
+impl Resource {
     /// Sends bitmap packets until the bitmap ends or the socket's queue is full.
     pub(super) fn send_bitmap_pieces(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let Some(mut outgoing) = self.copies.peers[peer].volumes[volume].transfers.outgoing.take() else { return };
+        let Some(mut outgoing) = self.rules.copies_mut().peers[peer].volumes[volume].transfers.outgoing.take() else {
+            return;
+        };
         let (sender, bitmap) = &mut *outgoing;
-        while self.backlog(peer) < QUEUED_BYTES_MAX
+        while self.peers[peer].backlog() < QUEUED_BYTES_MAX
             && let Some(packet) = sender.next(&Slot { bitmap, slot: 0 })
         {
             self.send(peer, Stream::Data, volume, &packet);
@@ -76,15 +104,8 @@ impl Resource {
         if sender.is_done() {
             return self.on_slot_sent(volume, peer);
         }
-        self.copies.peers[peer].volumes[volume].transfers.outgoing = Some(outgoing);
-        self.copies.schedule.poll();
-    }
-
-    /// Expects the peer to send a bitmap of the volume's size.
-    pub(super) fn expect_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex, incoming: Incoming) {
-        let blocks = self.blocks(volume);
-        let transfer = (BitmapReceiver::new(blocks, self.version(peer)), Bitmap::new(blocks, 1), incoming);
-        self.copies.peers[peer].volumes[volume].transfers.incoming = Some(Box::new(transfer));
+        self.rules.copies_mut().peers[peer].volumes[volume].transfers.outgoing = Some(outgoing);
+        self.rules.copies_mut().schedule.poll();
     }
 
     pub(super) fn on_bitmap_piece(
@@ -93,26 +114,23 @@ impl Resource {
         peer: PeerIndex,
         packet: &Packet,
     ) -> Result<(), Unexpected> {
-        let transfers = &mut self.copies.peers[peer].volumes[volume].transfers;
+        let transfers = &mut self.rules.copies_mut().peers[peer].volumes[volume].transfers;
         let mut transfer = transfers.incoming.take().ok_or(Unexpected)?;
         let (receiver, bitmap, incoming) = &mut *transfer;
         if !receiver.receive(packet, &mut Merge { bitmap, slot: 0 }).map_err(|_| Unexpected)? {
             transfers.incoming = Some(transfer);
             return Ok(());
         }
-        self.note_copy_change();
+        self.rules.note_change(&mut self.out);
         match *incoming {
-            Incoming::CopySlot => return self.on_bitmap_of_copy(volume, peer, bitmap),
-            Incoming::SourceSlotFor(node) => self.on_bitmap_of_source(volume, node, bitmap),
+            Incoming::CopySlot => {
+                return self.with_copies(|copies, cx| copies.on_bitmap_of_copy(cx, volume, peer, bitmap));
+            }
+            Incoming::SourceSlotFor(node) => {
+                self.with_copies(|copies, cx| copies.on_bitmap_of_source(cx, volume, node, bitmap))
+            }
             Incoming::PrimarySlot => self.on_bitmap_of_primary(volume, bitmap),
         }
         Ok(())
-    }
-
-    /// Sets the bits of a received bitmap in the slot for `node`, if it still has one.
-    pub(super) fn merge_into_slot(&mut self, volume: VolumeIndex, node: NodeId, received: &Bitmap) {
-        if let Some((bitmap, slot)) = self.local_disk(volume).slot_mut(node) {
-            bitmap.merge(slot, received, 0);
-        }
     }
 }

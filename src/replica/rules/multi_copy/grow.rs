@@ -10,9 +10,11 @@
 
 use std::time::Duration;
 
+use super::context::Context;
 use super::copy::CopyStage;
 use super::members::names_of;
 use super::messages::{Unexpected, expect_that};
+use super::state::MultiCopyState;
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::model::ids::{CommandId, NodeId};
 use crate::model::state::Role;
@@ -26,6 +28,8 @@ use crate::replica::disk::resize::ZeroWriter;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::node_set::NodeSet;
+use crate::replica::output::Output;
+use crate::replica::volume::Volume;
 use crate::wire::copy_message::CopyMessage;
 
 /// How often a copy checks whether its device, which is too small for the volume, has been enlarged.
@@ -54,6 +58,36 @@ impl Growth {
     pub(super) fn cancel(&mut self) {
         (self.unzeroed, self.owes_reply, self.is_measuring) = (None, false, false);
     }
+
+    /// True until the new size is durable.
+    pub(super) fn is_size_changing(&self, volume: &Volume) -> bool {
+        self.unzeroed.is_some() || self.zeroes.is_busy() || volume.backing.is_resizing()
+    }
+
+    pub(super) fn report_size_if_due(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, peer: PeerIndex) {
+        let is_changing = self.is_size_changing(&cx.volumes[volume]);
+        if !is_changing && !self.is_measuring && std::mem::take(&mut self.owes_reply) {
+            let (sectors, capacity) = (cx.volumes[volume].device_sectors, cx.volumes[volume].own_capacity());
+            cx.send_copy_message(volume, peer, CopyMessage::Grown { sectors, capacity });
+        }
+    }
+
+    pub(super) fn is_resize_running(&self) -> bool {
+        self.command.is_some()
+    }
+
+    /// Notes a node's reply for the current stage. Any other is left over from a resize that was aborted.
+    fn note_size_of(&mut self, node: NodeId, sectors: u64, capacity: u64) {
+        let Some(grow) = self.command.as_mut().filter(|it| it.awaited.contains(node)) else {
+            return;
+        };
+        match &mut grow.stage {
+            GrowStage::Measuring { capacities, .. } => capacities.push((capacity, node)),
+            GrowStage::Copies(wanted) if *wanted == sectors => {}
+            GrowStage::Copies(_) | GrowStage::Own(_) => return,
+        }
+        grow.awaited.remove(node);
+    }
 }
 
 #[derive(Debug)]
@@ -76,123 +110,70 @@ enum GrowStage {
     Own(u64),
 }
 
-/// The local size.
-impl Resource {
-    /// Starts giving the local disk another size. Added space is zeroed first and, if it `differs`, marked in all slots.
-    pub(super) fn change_size(&mut self, volume: VolumeIndex, sectors: u64, differs: bool) {
-        let current = self.volumes[volume].device_sectors;
-        let added = SectorRange { start: Sector(current.min(sectors)), sectors: sectors.saturating_sub(current) };
-        let growth = &mut self.copies.volumes[volume].growth;
-        (growth.unzeroed, growth.differs) = (Some(added), differs);
-        self.continue_size_change(volume);
+impl Volume {
+    fn own_capacity(&self) -> u64 {
+        self.disk.as_ref().map_or(0, |disk| disk.capacity())
     }
+}
 
-    /// True until the new size is durable.
-    pub(super) fn is_size_changing(&self, volume: VolumeIndex) -> bool {
-        let growth = &self.copies.volumes[volume].growth;
-        growth.unzeroed.is_some() || growth.zeroes.is_busy() || self.volumes[volume].backing.is_resizing()
-    }
-
-    fn continue_size_change(&mut self, volume: VolumeIndex) {
-        let growth = &mut self.copies.volumes[volume].growth;
-        let Some(rest) = growth.unzeroed.take_if(|_| !growth.zeroes.is_busy()) else { return };
-        if rest.sectors == 0 {
-            let differs = growth.differs;
-            return self.set_size(volume, rest.end().0, differs);
-        }
-        let mut disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
-        growth.unzeroed = Some(growth.zeroes.submit(&mut self.out, &mut disk, rest));
-    }
-
-    pub(in crate::replica) fn on_space_of_copy_zeroed(&mut self, volume: VolumeIndex, result: Result<(), DiskError>) {
-        self.copies.volumes[volume].growth.zeroes.on_completed(self.out.now);
-        self.note_copy_change();
-        match result {
-            Ok(()) => self.continue_size_change(volume),
-            Err(error) => self.on_data_error(volume, &error, Attempt::write(true)),
-        }
-    }
-
-    fn own_capacity(&self, volume: VolumeIndex) -> u64 {
-        self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.capacity())
-    }
-
+impl MultiCopyState {
     /// Continues after the local device has been measured, and its metadata is in place or could not be moved.
-    pub(in crate::replica) fn on_capacity_known(&mut self, volume: VolumeIndex, placed: Result<(), Refusal>) {
-        self.copies.volumes[volume].growth.is_measuring = false;
-        self.note_copy_change();
-        let is_awaited = |grow: &Grow| grow.awaited.contains(self.settings.node_id);
+    pub(in crate::replica) fn on_capacity_known(
+        &mut self,
+        out: &mut Output,
+        local: &Volume,
+        volume: VolumeIndex,
+        placed: Result<(), Refusal>,
+    ) {
+        self.volumes[volume].growth.is_measuring = false;
+        self.note_change(out);
+        let is_awaited = |grow: &Grow| grow.awaited.contains(self.node_id);
         match placed {
-            Ok(()) => self.note_size_of(volume, self.settings.node_id, 0, self.own_capacity(volume)),
-            Err(refusal) if self.copies.volumes[volume].growth.command.as_ref().is_some_and(is_awaited) => {
-                self.end_grow(volume, Err(refusal))
+            Ok(()) => self.volumes[volume].growth.note_size_of(self.node_id, 0, local.own_capacity()),
+            Err(refusal) if self.volumes[volume].growth.command.as_ref().is_some_and(is_awaited) => {
+                self.end_grow(out, volume, Err(refusal))
             }
             Err(_) => {}
         }
     }
-}
-
-/// A copy's part.
-impl Resource {
-    pub(super) fn on_grow(&mut self, volume: VolumeIndex, sectors: u64) -> Result<(), Unexpected> {
-        expect_that(self.copy_stage(volume) == Some(CopyStage::Synchronized) && sectors <= self.own_capacity(volume))?;
-        let growth = &mut self.copies.volumes[volume].growth;
-        growth.owes_reply = true;
-        if sectors == 0 {
-            growth.is_measuring = true;
-            self.out.actions.push(Action::Measure { volume: volume.0 });
-        } else {
-            self.change_size(volume, sectors, false);
-        }
-        Ok(())
-    }
 
     /// Measures the device again and again while it is too small for the Primary's volume. It gets no session meanwhile,
     /// and therefore no `Grow`.
-    pub(super) fn measure_if_too_small(&mut self, volume: VolumeIndex) {
-        let statuses = self.copies.peers.iter().filter_map(|peer| peer.volumes[volume].status);
+    pub(super) fn measure_if_too_small(&mut self, cx: &mut Context<'_>, volume: VolumeIndex) {
+        let statuses = self.peers.iter().filter_map(|peer| peer.volumes[volume].status);
         let needed = statuses.filter(|status| status.is_primary).map(|status| status.sectors).max().unwrap_or(0);
-        let is_idle = self.role == Role::Secondary && !self.expects_writes(volume);
-        if !is_idle || !self.volumes[volume].has_disk() || needed <= self.own_capacity(volume) {
+        let is_idle = cx.role == Role::Secondary && !self.expects_writes(volume);
+        if !is_idle || !cx.volumes[volume].has_disk() || needed <= cx.volumes[volume].own_capacity() {
             return;
         }
-        let (now, growth) = (self.out.now, &mut self.copies.volumes[volume].growth);
-        if self.copies.schedule.is_reached(now, growth.measure_at) {
+        let (now, growth) = (cx.out.now, &mut self.volumes[volume].growth);
+        if self.schedule.is_reached(now, growth.measure_at) {
             growth.measure_at = now + MEASURE_INTERVAL;
-            self.out.actions.push(Action::Measure { volume: volume.0 });
+            cx.out.actions.push(Action::Measure { volume: volume.0 });
         }
     }
 
-    pub(super) fn report_size_if_due(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let is_changing = self.is_size_changing(volume);
-        let growth = &mut self.copies.volumes[volume].growth;
-        if !is_changing && !growth.is_measuring && std::mem::take(&mut growth.owes_reply) {
-            let (sectors, capacity) = (self.volumes[volume].device_sectors, self.own_capacity(volume));
-            self.send_copy_message(volume, peer, CopyMessage::Grown { sectors, capacity });
-        }
-    }
-}
-
-/// The Primary's part.
-impl Resource {
-    pub(super) fn is_resize_running(&self, volume: VolumeIndex) -> bool {
-        self.copies.volumes[volume].growth.command.is_some()
-    }
-
-    pub(super) fn begin_grow(&mut self, id: CommandId, volume: VolumeIndex, requested: Option<u64>) {
-        if let Err(refusal) = self.require_serving_primary().and_then(|()| self.check_grow(volume)) {
-            return self.reply_to_command(id, Err(refusal));
+    pub(super) fn begin_grow(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: CommandId,
+        volume: VolumeIndex,
+        requested: Option<u64>,
+    ) {
+        if let Err(refusal) = self.require_serving_primary().and_then(|()| self.check_grow(&cx.volumes[volume], volume))
+        {
+            return cx.out.reply_to_command(id, Err(refusal));
         }
         let stage = GrowStage::Measuring { requested, capacities: Vec::new() };
-        self.copies.volumes[volume].growth.command = Some(Grow { id, awaited: self.copies.members.copies, stage });
-        self.send_grow(volume, 0);
-        if self.volumes[volume].has_disk() {
-            self.out.actions.push(Action::Measure { volume: volume.0 });
+        self.volumes[volume].growth.command = Some(Grow { id, awaited: self.members.copies, stage });
+        self.send_grow(cx, volume, 0);
+        if cx.volumes[volume].has_disk() {
+            cx.out.actions.push(Action::Measure { volume: volume.0 });
         }
     }
 
-    fn check_grow(&self, volume: VolumeIndex) -> Result<(), Refusal> {
-        if self.is_resize_running(volume) || self.is_size_changing(volume) {
+    fn check_grow(&self, local: &Volume, volume: VolumeIndex) -> Result<(), Refusal> {
+        if self.volumes[volume].growth.is_resize_running() || self.volumes[volume].growth.is_size_changing(local) {
             return Err(Refusal::state(StateRefusal::InTransientState, "another resize is in progress; try again"));
         }
         let behind = self.unsynchronized_copies();
@@ -201,81 +182,40 @@ impl Resource {
         }
         let message = format!("a resize needs every copy, and these are not synchronized: {}", self.list_names(behind));
         Err(Refusal::configuration(ConfigurationRefusal::ResizeDuringResync, message)
-            .next(format!("wait-sync {}", self.settings.name)))
+            .next(format!("wait-sync {}", self.name)))
     }
 
     fn list_names(&self, nodes: NodeSet) -> String {
-        self.copies.view.as_ref().map(|view| names_of(view, nodes).join(", ")).unwrap_or_default()
+        self.view.as_ref().map(|view| names_of(view, nodes).join(", ")).unwrap_or_default()
     }
 
     /// Sends `Grow` in every session, and returns the receivers.
-    fn send_grow(&mut self, volume: VolumeIndex, sectors: u64) -> NodeSet {
+    fn send_grow(&self, cx: &mut Context<'_>, volume: VolumeIndex, sectors: u64) -> NodeSet {
         let peers: Vec<_> = self.peers.indices().filter(|peer| self.session(volume, *peer).is_some()).collect();
-        peers.iter().for_each(|peer| self.send_copy_message(volume, *peer, CopyMessage::Grow { sectors }));
+        peers.iter().for_each(|peer| cx.send_copy_message(volume, *peer, CopyMessage::Grow { sectors }));
         peers.into_iter().map(|peer| self.node_of(peer)).collect()
     }
 
     pub(super) fn on_grown(&mut self, volume: VolumeIndex, peer: PeerIndex, sectors: u64, capacity: u64) {
-        self.note_size_of(volume, self.node_of(peer), sectors, capacity);
+        let node = self.node_of(peer);
+        self.volumes[volume].growth.note_size_of(node, sectors, capacity);
     }
 
-    /// Notes a node's reply for the current stage. Any other is left over from a resize that was aborted.
-    fn note_size_of(&mut self, volume: VolumeIndex, node: NodeId, sectors: u64, capacity: u64) {
-        let Some(grow) = self.copies.volumes[volume].growth.command.as_mut().filter(|it| it.awaited.contains(node))
-        else {
-            return;
-        };
-        match &mut grow.stage {
-            GrowStage::Measuring { capacities, .. } => capacities.push((capacity, node)),
-            GrowStage::Copies(wanted) if *wanted == sectors => {}
-            GrowStage::Copies(_) | GrowStage::Own(_) => return,
-        }
-        grow.awaited.remove(node);
-    }
-
-    pub(super) fn settle_grow(&mut self, volume: VolumeIndex) {
-        let Some(grow) = self.copies.volumes[volume].growth.command.as_ref().filter(|it| it.awaited.is_empty()) else {
-            return;
-        };
-        match grow.stage {
-            GrowStage::Measuring { requested, ref capacities } => match self.choose_size(volume, requested, capacities)
-            {
-                Ok(sectors) if sectors > self.volumes[volume].device_sectors => {
-                    let awaited = self.send_grow(volume, sectors);
-                    self.set_grow_stage(volume, GrowStage::Copies(sectors), awaited);
-                }
-                result => self.end_grow(volume, result.map(drop)),
-            },
-            GrowStage::Copies(sectors) => {
-                self.set_grow_stage(volume, GrowStage::Own(sectors), NodeSet::EMPTY);
-                let state = &mut self.volumes[volume];
-                let Some(marks) = &mut state.memory_marks else { return self.change_size(volume, sectors, false) };
-                marks.bitmap.resize(sectors.div_ceil(BLOCK_SECTORS), false);
-                state.device_sectors = sectors;
-            }
-            GrowStage::Own(_) if self.source_node().is_none() => {
-                self.end_grow(volume, Err(StateRefusal::IsDiskless.into()))
-            }
-            GrowStage::Own(_) if self.is_size_changing(volume) => {}
-            GrowStage::Own(_) => self.end_grow(volume, Ok(())),
-        }
-    }
-
-    fn set_grow_stage(&mut self, volume: VolumeIndex, stage: GrowStage, awaited: NodeSet) {
-        if let Some(grow) = &mut self.copies.volumes[volume].growth.command {
+    fn set_grow_stage(&mut self, out: &mut Output, volume: VolumeIndex, stage: GrowStage, awaited: NodeSet) {
+        if let Some(grow) = &mut self.volumes[volume].growth.command {
             (grow.stage, grow.awaited) = (stage, awaited);
         }
-        self.note_copy_change();
+        self.note_change(out);
     }
 
     /// The new size: the requested one, or the largest that every disk can hold.
     fn choose_size(
         &self,
-        volume: VolumeIndex,
+        volume: &Volume,
         requested: Option<u64>,
         capacities: &[(u64, NodeId)],
     ) -> Result<u64, Refusal> {
-        let (current, number) = (self.volumes[volume].device_sectors, self.volumes[volume].settings.number);
+        let (current, number) = (volume.device_sectors, volume.settings.number);
         let room = capacities.iter().map(|(capacity, _)| *capacity);
         let (least, most) = (room.clone().min().unwrap_or(current), room.max().unwrap_or(current));
         // If only some disks have grown, the operator expects more than the current size.
@@ -293,34 +233,116 @@ impl Resource {
         let names = self
             .list_names(capacities.iter().filter(|(capacity, _)| *capacity < sectors).map(|(_, node)| *node).collect());
         let message = format!("volume {number} cannot have {sectors} sectors: enlarge the disks of {names} first");
-        Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message)
-            .next(format!("resize {}", self.settings.name)))
+        Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message).next(format!("resize {}", self.name)))
     }
 
     /// Aborts the resize because the session with `peer` has ended, unless the Primary has the new size already.
-    pub(super) fn abort_grow(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let Some(grow) = &self.copies.volumes[volume].growth.command else { return };
-        if matches!(grow.stage, GrowStage::Own(sectors) if sectors == self.volumes[volume].device_sectors) {
+    pub(super) fn abort_grow(&mut self, out: &mut Output, local: &Volume, volume: VolumeIndex, peer: PeerIndex) {
+        let Some(grow) = &self.volumes[volume].growth.command else { return };
+        if matches!(grow.stage, GrowStage::Own(sectors) if sectors == local.device_sectors) {
             return;
         }
-        let message =
-            format!("the connection to {} was lost during the resize; try again", self.peers[peer].settings.name);
-        let refusal =
-            Refusal::state(StateRefusal::NeedConnection, message).next(format!("wait-sync {}", self.settings.name));
-        self.end_grow(volume, Err(refusal));
+        let message = format!("the connection to {} was lost during the resize; try again", self.peers[peer].name);
+        let refusal = Refusal::state(StateRefusal::NeedConnection, message).next(format!("wait-sync {}", self.name));
+        self.end_grow(out, volume, Err(refusal));
     }
 
-    /// Replies to a resize that only waited for the Primary's own superblock, which the demotion writes.
-    pub(super) fn end_grow_with_period(&mut self, volume: VolumeIndex) {
-        self.end_grow(volume, Ok(()));
-    }
-
-    fn end_grow(&mut self, volume: VolumeIndex, result: Result<(), Refusal>) {
-        let growth = &mut self.copies.volumes[volume].growth;
+    pub(super) fn end_grow(&mut self, out: &mut Output, volume: VolumeIndex, result: Result<(), Refusal>) {
+        let growth = &mut self.volumes[volume].growth;
         if let Some(grow) = growth.command.take() {
             growth.cancel();
-            self.reply_to_command(grow.id, result);
-            self.note_copy_change();
+            out.reply_to_command(grow.id, result);
+            self.note_change(out);
+        }
+    }
+}
+
+/// The local size.
+impl Resource {
+    /// Starts giving the local disk another size. Added space is zeroed first and, if it `differs`, marked in all slots.
+    pub(super) fn change_size(&mut self, volume: VolumeIndex, sectors: u64, differs: bool) {
+        let current = self.volumes[volume].device_sectors;
+        let added = SectorRange { start: Sector(current.min(sectors)), sectors: sectors.saturating_sub(current) };
+        let growth = &mut self.rules.copies_mut().volumes[volume].growth;
+        (growth.unzeroed, growth.differs) = (Some(added), differs);
+        self.continue_size_change(volume);
+    }
+
+    fn continue_size_change(&mut self, volume: VolumeIndex) {
+        let growth = &mut self.rules.copies_mut().volumes[volume].growth;
+        let Some(rest) = growth.unzeroed.take_if(|_| !growth.zeroes.is_busy()) else { return };
+        if rest.sectors == 0 {
+            let differs = growth.differs;
+            return self.set_size(volume, rest.end().0, differs);
+        }
+        let mut disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
+        growth.unzeroed = Some(growth.zeroes.submit(&mut self.out, &mut disk, rest));
+    }
+
+    pub(in crate::replica) fn on_space_of_copy_zeroed(&mut self, volume: VolumeIndex, result: Result<(), DiskError>) {
+        self.rules.copies_mut().volumes[volume].growth.zeroes.on_completed(self.out.now);
+        self.rules.note_change(&mut self.out);
+        match result {
+            Ok(()) => self.continue_size_change(volume),
+            Err(error) => self.on_data_error(volume, &error, Attempt::write(true)),
+        }
+    }
+}
+
+/// A copy's part.
+impl Resource {
+    pub(super) fn on_grow(&mut self, volume: VolumeIndex, sectors: u64) -> Result<(), Unexpected> {
+        expect_that(
+            self.rules.copies().copy_stage(volume) == Some(CopyStage::Synchronized)
+                && sectors <= self.volumes[volume].own_capacity(),
+        )?;
+        let growth = &mut self.rules.copies_mut().volumes[volume].growth;
+        growth.owes_reply = true;
+        if sectors == 0 {
+            growth.is_measuring = true;
+            self.out.actions.push(Action::Measure { volume: volume.0 });
+        } else {
+            self.change_size(volume, sectors, false);
+        }
+        Ok(())
+    }
+}
+
+/// The Primary's part.
+impl Resource {
+    pub(super) fn settle_grow(&mut self, volume: VolumeIndex) {
+        let Some(grow) = self.rules.copies().volumes[volume].growth.command.as_ref().filter(|it| it.awaited.is_empty())
+        else {
+            return;
+        };
+        match grow.stage {
+            GrowStage::Measuring { requested, ref capacities } => {
+                match self.rules.copies().choose_size(&self.volumes[volume], requested, capacities) {
+                    Ok(sectors) if sectors > self.volumes[volume].device_sectors => {
+                        let awaited = self.with_copies(|copies, cx| copies.send_grow(cx, volume, sectors));
+                        self.rules.copies_mut().set_grow_stage(
+                            &mut self.out,
+                            volume,
+                            GrowStage::Copies(sectors),
+                            awaited,
+                        );
+                    }
+                    result => self.rules.copies_mut().end_grow(&mut self.out, volume, result.map(drop)),
+                }
+            }
+            GrowStage::Copies(sectors) => {
+                self.rules.copies_mut().set_grow_stage(&mut self.out, volume, GrowStage::Own(sectors), NodeSet::EMPTY);
+                let state = &mut self.volumes[volume];
+                let Some(marks) = &mut state.memory_marks else { return self.change_size(volume, sectors, false) };
+                marks.bitmap.resize(sectors.div_ceil(BLOCK_SECTORS), false);
+                state.device_sectors = sectors;
+            }
+            GrowStage::Own(_) if self.rules.copies().source_node().is_none() => {
+                self.rules.copies_mut().end_grow(&mut self.out, volume, Err(StateRefusal::IsDiskless.into()))
+            }
+            GrowStage::Own(_) if self.rules.copies().volumes[volume].growth.is_size_changing(&self.volumes[volume]) => {
+            }
+            GrowStage::Own(_) => self.rules.copies_mut().end_grow(&mut self.out, volume, Ok(())),
         }
     }
 }

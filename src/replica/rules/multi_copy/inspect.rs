@@ -2,12 +2,51 @@
 
 use super::copy::CopyStage;
 use super::primary::Stage;
+use super::state::MultiCopyState;
 use crate::model::ids::NodeId;
 use crate::model::state::Role;
 use crate::model::units::{BlockIndex, SectorRange};
 use crate::replica::Resource;
 use crate::replica::index::VolumeIndex;
+use crate::replica::lease::state::LeaseState;
 use crate::replica::node_set::NodeSet;
+use crate::replica::peer::Peers;
+use crate::replica::request::state::RequestState;
+use crate::replica::volume::Volumes;
+
+impl MultiCopyState {
+    fn pending_ranges(&self, requests: &RequestState, volume: VolumeIndex) -> impl Iterator<Item = SectorRange> {
+        let state = &self.volumes[volume];
+        state.writes.keys().map(|write| requests.writes[write].range).chain(state.received.ranges())
+    }
+
+    pub(in crate::replica) fn check(&self, role: Role, lease: &LeaseState, volumes: &Volumes, peers: &Peers) {
+        let is_primary = role == Role::Primary;
+        assert_eq!(self.period.is_some(), is_primary, "a period lasts while this node is Primary");
+        assert!(is_primary || !lease.gate().lacks_copies(), "only a Primary waits for copies");
+        for (volume, state) in self.volumes.entries() {
+            assert!(
+                state.session.is_none_or(|it| !is_primary && peers[it.peer()].is_linked()),
+                "a copy's session needs its link"
+            );
+            assert!(state.session.is_none() || volumes[volume].has_disk(), "a copy's session needs its disk");
+            let is_accepted = self.copy_stage(volume) >= Some(CopyStage::Exchanging);
+            assert!(is_accepted || !self.has_received_writes(volume), "received writes end with their session");
+            assert!(state.received.are_pinned(), "a received write pins its extents until it is retired");
+            assert!(is_primary || state.writes.keys().len() == 0, "only a Primary has submitted writes");
+            for peer in self.peers.indices() {
+                let Some(session) = self.session(volume, peer) else { continue };
+                assert!(is_primary && peers[peer].is_linked(), "a Primary's session needs its link");
+                assert!(self.slowest_stage(peer).is_some(), "all volumes have a session, or none");
+                assert_eq!(
+                    session.first_write().is_some(),
+                    session.stage() >= Stage::SendingBitmap,
+                    "writes follow the exchange"
+                );
+            }
+        }
+    }
+}
 
 impl Resource {
     /// The node ids for which a block of a multi-copy volume is marked, as a mask. A pending write marks it for all, and a
@@ -17,7 +56,7 @@ impl Resource {
         let (volume, block) = (VolumeIndex(volume), BlockIndex(block));
         let disk = self.volumes[volume].disk.as_ref().filter(|_| self.volumes[volume].has_disk())?;
         let touches = |range: SectorRange| (range.blocks_touched().0..range.blocks_touched().1).contains(&block);
-        if self.pending_ranges(volume).any(touches) {
+        if self.is_multi_copy() && self.rules.copies().pending_ranges(&self.requests, volume).any(touches) {
             return Some(u32::MAX);
         }
         if !(0..disk.bitmap.slots()).any(|slot| disk.bitmap.is_set(slot, block)) {
@@ -31,39 +70,12 @@ impl Resource {
     #[must_use]
     pub fn unfinished_blocks(&self, volume: usize) -> u64 {
         let volume = VolumeIndex(volume);
-        let bits: u64 = self.slot_owners(volume).iter().map(|node| self.volumes[volume].bits_left(node)).sum();
-        bits + self.pending_ranges(volume).count() as u64
-    }
-
-    fn pending_ranges(&self, volume: VolumeIndex) -> impl Iterator<Item = SectorRange> {
-        let state = &self.copies.volumes[volume];
-        state.writes.keys().map(|write| self.requests.writes[write].range).chain(state.received.ranges())
-    }
-
-    pub(in crate::replica) fn check_multi_copy(&self) {
-        let is_primary = self.role == Role::Primary;
-        assert_eq!(self.copies.period.is_some(), is_primary, "a period lasts while this node is Primary");
-        assert!(is_primary || !self.lease.gate().lacks_copies(), "only a Primary waits for copies");
-        for (volume, state) in self.copies.volumes.entries() {
-            assert!(
-                state.session.is_none_or(|it| !is_primary && self.is_linked(it.peer)),
-                "a copy's session needs its link"
-            );
-            assert!(state.session.is_none() || self.volumes[volume].has_disk(), "a copy's session needs its disk");
-            let is_accepted = self.copy_stage(volume) >= Some(CopyStage::Exchanging);
-            assert!(is_accepted || !self.has_received_writes(volume), "received writes end with their session");
-            assert!(state.received.are_pinned(), "a received write pins its extents until it is retired");
-            assert!(is_primary || state.writes.keys().len() == 0, "only a Primary has submitted writes");
-            for peer in self.peers.indices() {
-                let Some(session) = self.session(volume, peer) else { continue };
-                assert!(is_primary && self.is_linked(peer), "a Primary's session needs its link");
-                assert!(self.slowest_stage(peer).is_some(), "all volumes have a session, or none");
-                assert_eq!(
-                    session.first_write.is_some(),
-                    session.stage >= Stage::SendingBitmap,
-                    "writes follow the exchange"
-                );
-            }
+        let bits: u64 =
+            self.volumes[volume].slot_owners().iter().map(|node| self.volumes[volume].bits_left(node)).sum();
+        bits + if self.is_multi_copy() {
+            self.rules.copies().pending_ranges(&self.requests, volume).count() as u64
+        } else {
+            0
         }
     }
 }

@@ -6,12 +6,14 @@
 use std::time::Duration;
 
 use super::copy::CopyStage;
-use super::state::CopyVolume;
+use super::state::{CopyVolume, MultiCopyState};
 use crate::model::state::Role;
 use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::volume::Volume;
+use crate::replica::lease::state::LeaseState;
+use crate::replica::peer::Peer;
+use crate::replica::volume::{Volume, Volumes};
 
 /// What a copy knows of its own lag.
 #[derive(Debug, Default)]
@@ -27,58 +29,63 @@ impl OwnLag {
     }
 }
 
+impl MultiCopyState {
+    fn is_asynchronous(&self, role: Role, peer: PeerIndex) -> bool {
+        if role == Role::Primary {
+            return !self.is_awaited(peer) && self.is_synchronized(peer);
+        }
+        let is_mirrored = |volume: &CopyVolume| {
+            let session = volume.session.filter(|it| it.peer() == peer && it.stage() == CopyStage::Synchronized);
+            session.is_some_and(|it| !self.is_synchronous(it))
+        };
+        !self.members.required.contains(self.node_id) && self.volumes.iter().all(is_mirrored)
+    }
+
+    /// On the Primary, the lag of a peer's copy.
+    pub(super) fn peer_lag(&self, volumes: &Volumes, remote: &Peer, peer: PeerIndex, now: Instant) -> Option<Duration> {
+        if self.is_synchronized(peer) {
+            return Some(remote.log.oldest().map_or(Duration::ZERO, |oldest| now.since(oldest)));
+        }
+        let node = self.node_of(peer);
+        let is_equal = |(volume, state): (VolumeIndex, &Volume)| {
+            self.volumes[volume].comparisons.compared().contains(node) && state.bits_left(node) == 0
+        };
+        if volumes.entries().all(is_equal) {
+            return Some(Duration::ZERO);
+        }
+        self.peers[peer].current_until.map(|until| now.since(until))
+    }
+
+    /// The lag of this node's copy.
+    pub(super) fn own_lag(&self, role: Role, lease: &LeaseState, now: Instant) -> Option<Duration> {
+        let is_mirrored = |volume: &CopyVolume| {
+            volume.session.is_some_and(|it| it.stage() == CopyStage::Synchronized && self.is_synchronous(it))
+        };
+        if role == Role::Primary {
+            return Some(now.since(lease.held_until(now)));
+        }
+        if self.volumes.iter().all(is_mirrored) {
+            return Some(Duration::ZERO);
+        }
+        self.own_lag.current_until.map(|until| now.since(until))
+    }
+
+    /// Takes the lag in a `Status`: this copy's own from its Primary, or the sender's from a node that is not Primary.
+    pub(super) fn on_lag_received(&mut self, now: Instant, volume: VolumeIndex, peer: PeerIndex, lag: Duration) {
+        let until = now.before(lag);
+        if self.is_copy_of(volume, peer) {
+            self.own_lag.current_until = Some(until);
+        } else if !self.peers[peer].is_primary {
+            let known = &mut self.peers[peer].current_until;
+            *known = (*known).max(Some(until));
+        }
+    }
+}
+
 impl Resource {
     /// True if the link to a peer joins the Primary and an asynchronous copy that needs no resync. Nothing waits for its
     /// packets, so a short delay only adds to the lag.
     pub(crate) fn is_asynchronous_link(&self, peer: usize) -> bool {
-        let peer = PeerIndex(peer);
-        if self.role == Role::Primary {
-            return !self.is_awaited(peer) && self.is_synchronized(peer);
-        }
-        let is_mirrored = |volume: &CopyVolume| {
-            let session = volume.session.filter(|it| it.peer == peer && it.stage == CopyStage::Synchronized);
-            session.is_some_and(|it| !self.is_synchronous(it))
-        };
-        !self.copies.members.required.contains(self.settings.node_id) && self.copies.volumes.iter().all(is_mirrored)
-    }
-
-    /// On the Primary, the lag of a peer's copy.
-    pub(super) fn peer_lag(&self, peer: PeerIndex, now: Instant) -> Option<Duration> {
-        if self.is_synchronized(peer) {
-            return Some(self.peers[peer].log.oldest().map_or(Duration::ZERO, |oldest| now.since(oldest)));
-        }
-        let node = self.node_of(peer);
-        let is_equal = |(volume, state): (VolumeIndex, &Volume)| {
-            self.copies.volumes[volume].comparisons.compared.contains(node) && state.bits_left(node) == 0
-        };
-        if self.volumes.entries().all(is_equal) {
-            return Some(Duration::ZERO);
-        }
-        self.copies.peers[peer].current_until.map(|until| now.since(until))
-    }
-
-    /// The lag of this node's copy.
-    pub(super) fn own_lag(&self, now: Instant) -> Option<Duration> {
-        let is_mirrored = |volume: &CopyVolume| {
-            volume.session.is_some_and(|it| it.stage == CopyStage::Synchronized && self.is_synchronous(it))
-        };
-        if self.role == Role::Primary {
-            return Some(now.since(self.lease.held_until(now)));
-        }
-        if self.copies.volumes.iter().all(is_mirrored) {
-            return Some(Duration::ZERO);
-        }
-        self.copies.own_lag.current_until.map(|until| now.since(until))
-    }
-
-    /// Takes the lag in a `Status`: this copy's own from its Primary, or the sender's from a node that is not Primary.
-    pub(super) fn on_lag_received(&mut self, volume: VolumeIndex, peer: PeerIndex, lag: Duration) {
-        let until = self.out.now.before(lag);
-        if self.is_copy_of(volume, peer) {
-            self.copies.own_lag.current_until = Some(until);
-        } else if !self.copies.peers[peer].is_primary {
-            let known = &mut self.copies.peers[peer].current_until;
-            *known = (*known).max(Some(until));
-        }
+        self.is_multi_copy() && self.rules.copies().is_asynchronous(self.role, PeerIndex(peer))
     }
 }

@@ -15,8 +15,9 @@ use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::range_locks::ReadyQueue;
 use crate::replica::request::conflicts::{Held, Kind};
-use crate::replica::volume::Owner;
+use crate::replica::volume::{Owner, Volume};
 
 /// The locked reads of all volumes, by id.
 #[derive(Debug, Default)]
@@ -47,29 +48,33 @@ impl LockedReads {
     pub(super) fn len(&self) -> usize {
         self.reads.len()
     }
-}
 
-impl Resource {
     /// Requests the lock for a read of these blocks, and returns the read's id. It continues from the ready queue.
-    pub(super) fn begin_locked_read(&mut self, volume: VolumeIndex, blocks: &Range<u64>, purpose: Purpose) -> u64 {
+    pub(super) fn begin(
+        &mut self,
+        ready: &mut ReadyQueue,
+        local: &mut Volume,
+        volume: VolumeIndex,
+        blocks: &Range<u64>,
+        purpose: Purpose,
+    ) -> u64 {
         let start = BlockIndex(blocks.start).sector();
-        let range = SectorRange {
-            start,
-            sectors: BlockIndex(blocks.end).sector().0.min(self.volumes[volume].device_sectors) - start.0,
-        };
-        let locked = &mut self.copies.locked_reads;
-        locked.started += 1;
-        let (id, kind) = (locked.started, if purpose == Purpose::Repair { Kind::LocalWrite } else { Kind::ResyncRead });
-        let (held, is_granted) = self.volumes[volume].conflicts.hold(range, kind, Owner::LockedRead(id));
-        locked.reads.insert(id, LockedRead { volume, range, held, purpose });
+        let range =
+            SectorRange { start, sectors: BlockIndex(blocks.end).sector().0.min(local.device_sectors) - start.0 };
+        self.started += 1;
+        let (id, kind) = (self.started, if purpose == Purpose::Repair { Kind::LocalWrite } else { Kind::ResyncRead });
+        let (held, is_granted) = local.conflicts.hold(range, kind, Owner::LockedRead(id));
+        self.reads.insert(id, LockedRead { volume, range, held, purpose });
         if is_granted {
-            self.ready.push_back((volume, Owner::LockedRead(id)));
+            ready.push_back((volume, Owner::LockedRead(id)));
         }
         id
     }
+}
 
+impl Resource {
     pub(in crate::replica) fn on_read_locked(&mut self, id: u64) {
-        let read = self.copies.locked_reads.reads[&id];
+        let read = self.rules.copies().locked_reads.reads[&id];
         match read.purpose {
             Purpose::Compare => self.request_digests(id, read),
             Purpose::Serve { .. } => self.read_locked_range(id, read),
@@ -100,10 +105,16 @@ impl Resource {
 
     /// Removes a read and passes on its data, which is `None` if it failed or was not needed.
     pub(super) fn end_locked_read(&mut self, id: u64, data: Option<Bytes>) {
-        let read = self.copies.locked_reads.reads.remove(&id).expect("a locked read ends once");
+        let read = self.rules.copies_mut().locked_reads.reads.remove(&id).expect("a locked read ends once");
         match read.purpose {
             Purpose::Repair => return self.on_repair_data(id, read, data),
-            Purpose::Compare => self.on_own_blocks_read(read.volume, id, data.as_deref()),
+            Purpose::Compare => self.rules.copies_mut().on_own_blocks_read(
+                &mut self.out,
+                &self.volumes[read.volume],
+                read.volume,
+                id,
+                data.as_deref(),
+            ),
             Purpose::Serve { peer, socket, request } => {
                 self.send_digests(read.volume, (peer, socket), request, data.as_deref())
             }

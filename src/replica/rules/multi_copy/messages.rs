@@ -4,11 +4,14 @@
 
 use super::remote_reads::is_remote_read;
 use crate::metadata::layout::DEVICE_BYTES_MAX;
-use crate::model::state::ConnectionState;
 use crate::model::units::SECTOR_BYTES;
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::node_set::NodeSet;
+use crate::replica::receiver::read_queue::QueuedRead;
+use crate::replica::request::Net;
+use crate::replica::resync::{EmptyReply, Wanted};
+use crate::replica::rules::packet_groups::{connection_packet, data_packet, meta_packet};
 use crate::wire::copy_message::CopyMessage;
 use crate::wire::packet::{BlockId, Packet};
 
@@ -25,9 +28,9 @@ impl Resource {
     pub(in crate::replica) fn on_copy_message(&mut self, volume: VolumeIndex, peer: PeerIndex, message: CopyMessage) {
         let name = message.name();
         if !matches!(message, CopyMessage::Retire { .. } | CopyMessage::LogExtents { .. }) {
-            self.note_copy_change();
+            self.rules.note_change(&mut self.out);
         }
-        if !self.has_multi_copy_link(peer) || self.route_copy_message(volume, peer, message).is_err() {
+        if !self.peers[peer].has_multi_copy_link() || self.route_copy_message(volume, peer, message).is_err() {
             self.refuse_named_packet(peer, name);
         }
     }
@@ -41,74 +44,132 @@ impl Resource {
         use CopyMessage as M;
         match message {
             M::Status(status) if status.sectors > DEVICE_BYTES_MAX / SECTOR_BYTES => return Err(Unexpected),
-            M::Status(status) => self.on_status(volume, peer, status),
-            M::BeginSession(terms) => self.on_begin_session(volume, peer, terms)?,
-            M::Accepted => self.on_session_accepted(volume, peer)?,
+            M::Status(status) => self.rules.copies_mut().on_status(self.out.now, volume, peer, status),
+            M::BeginSession(terms) => self.rules.copies_mut().on_begin_session(volume, peer, terms)?,
+            M::Accepted => self.with_copies(|copies, cx| copies.on_session_accepted(cx, volume, peer))?,
             M::Synced => self.on_synced(volume, peer)?,
-            M::Grown { sectors, capacity } => self.on_grown(volume, peer, sectors, capacity),
-            M::Digests { id, digests } => self.on_digests(volume, self.node_of(peer), id, digests),
-            _ if !self.is_copy_of(volume, peer) => return Err(Unexpected),
-            M::Retire { count, lacking } => self.on_retire(volume, count, NodeSet(lacking))?,
-            M::LogExtents { extents } => self.on_log_extents(volume, extents),
+            M::Grown { sectors, capacity } => self.rules.copies_mut().on_grown(volume, peer, sectors, capacity),
+            M::Digests { id, digests } => self.rules.copies_mut().on_digests(
+                &mut self.out,
+                &self.volumes[volume],
+                volume,
+                self.peers[peer].settings.node_id,
+                id,
+                digests,
+            ),
+            _ if !self.rules.copies().is_copy_of(volume, peer) => return Err(Unexpected),
+            M::Retire { count, lacking } => self.with_copies(|copies, cx| {
+                copies.volumes[volume].received.on_retire(cx, volume, count, NodeSet(lacking))
+            })?,
+            M::LogExtents { extents } => self.volumes[volume].on_log_extents(&mut self.out, extents),
             M::ClearBits { node, ranges } => self.on_clear_bits(volume, node, &ranges),
             M::Generation { generation, copies } => self.on_generation(volume, generation, NodeSet(copies))?,
-            M::RequestBitmap { node, blocks } => self.on_bitmap_request(volume, peer, node, blocks)?,
+            M::RequestBitmap { node, blocks } => {
+                self.with_copies(|copies, cx| copies.on_bitmap_request(cx, volume, peer, node, blocks))?
+            }
             M::Grow { sectors } => self.on_grow(volume, sectors)?,
-            M::DigestRequest { id, blocks } => self.on_digest_request(volume, peer, id, blocks)?,
+            M::DigestRequest { id, blocks } => {
+                self.with_copies(|copies, cx| copies.locked_reads.on_digest_request(cx, volume, peer, id, blocks))?
+            }
         }
         Ok(())
     }
 
-    /// Handles or refuses a data stream packet of a volume. Returns false if the code for pairs must handle it.
-    pub(in crate::replica) fn intercept_data_packet(
+    /// Handles or refuses a packet of a volume on the data stream.
+    pub(in crate::replica) fn on_multi_copy_data_packet(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
-        packet: &Packet,
-    ) -> bool {
-        use Packet as P;
-        let result = match packet {
-            P::Data(_) | P::Trim(_) | P::Zeroes(_) | P::DataRequest(_) if self.is_copy_of(volume, peer) => {
-                return false;
+        packet: Packet,
+    ) {
+        match packet {
+            Packet::Data(_) | Packet::Trim(_) | Packet::Zeroes(_) | Packet::DataRequest(_)
+                if !self.rules.copies().is_copy_of(volume, peer) =>
+            {
+                self.refuse_packet(peer, &packet)
             }
-            P::DataReply(reply) if is_remote_read(reply.block_id) => self.on_remote_data(peer, reply),
+            Packet::Data(data) => self.on_data(volume, peer, data),
+            Packet::Trim(trim) => self.on_zeroes(volume, peer, &trim, true),
+            Packet::Zeroes(zeroes) => self.on_zeroes(volume, peer, &zeroes, false),
+            Packet::DataRequest(request) => self.queue_peer_read(volume, peer, QueuedRead::Data(request)),
+            Packet::Bitmap(_) | Packet::CompressedBitmap(_) => self
+                .on_bitmap_piece(volume, peer, &packet)
+                .unwrap_or_else(|Unexpected| self.refuse_packet(peer, &packet)),
+            Packet::DataReply(ref reply) if is_remote_read(reply.block_id) => {
+                self.on_remote_data(peer, reply).unwrap_or_else(|Unexpected| self.refuse_packet(peer, &packet))
+            }
             // Each of these must match a request or a running resync.
-            P::DataReply(_) | P::ResyncDataRequest(_) | P::ThinResyncRequest(_) => return false,
-            P::ResyncDataReply(_) | P::ResyncDeallocated { .. } => return false,
-            P::Bitmap(_) | P::CompressedBitmap(_) => self.on_bitmap_piece(volume, peer, packet),
-            _ => Err(Unexpected),
-        };
-        result.unwrap_or_else(|Unexpected| self.refuse_packet(peer, packet));
-        true
+            Packet::DataReply(reply) => self.on_data_reply(volume, peer, reply),
+            Packet::ResyncDataRequest(request) => {
+                self.queue_peer_read(volume, peer, QueuedRead::Resync { request, wanted: Wanted::Data })
+            }
+            Packet::ThinResyncRequest(request) => {
+                self.queue_peer_read(volume, peer, QueuedRead::Resync { request, wanted: Wanted::Thin })
+            }
+            Packet::ResyncDataReply(reply) => self.on_resync_data(volume, peer, reply),
+            Packet::ResyncDeallocated { sector, bytes } => {
+                self.on_resync_reply(volume, peer, EmptyReply::Deallocated, sector, bytes)
+            }
+            Packet::SyncParam(_)
+            | Packet::Sizes(_)
+            | Packet::Uuids(_)
+            | Packet::Divergence(_)
+            | Packet::Checkpoint(_)
+            | Packet::State(_)
+            | Packet::StateChangeRequest(_)
+            | Packet::SyncUuid(_)
+            | Packet::WriteSame(_)
+            | Packet::ChecksumResyncRequest { .. }
+            | Packet::OutOfSync { .. }
+            | Packet::OnlineVerifyRequest(_)
+            | Packet::OnlineVerifyReply { .. }
+            | connection_packet!()
+            | meta_packet!() => self.refuse_packet(peer, &packet),
+        }
     }
 
-    /// Like `intercept_data_packet`, for the meta stream.
-    pub(in crate::replica) fn intercept_meta_packet(&mut self, peer: PeerIndex, packet: &Packet) -> bool {
+    /// Handles or refuses a packet of a volume on the meta stream.
+    pub(in crate::replica) fn on_multi_copy_meta_packet(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        packet: Packet,
+    ) {
         match packet {
-            Packet::WriteAck(_) | Packet::NegResyncDataReply(_) => return false,
-            Packet::ResyncWriteAck(ack) if ack.block_id == BlockId::RESYNC => return false,
+            Packet::WriteAck(ack) => {
+                self.peers[peer].volumes[volume].note_sequence(ack.sequence);
+                self.on_write_ack(volume, peer, &ack, Net::Written);
+            }
+            Packet::ResyncWriteAck(ack) if ack.block_id == BlockId::RESYNC => {
+                self.peers[peer].volumes[volume].note_sequence(ack.sequence);
+                self.on_resync_ack(volume, peer, &ack, true);
+            }
+            Packet::NegResyncDataReply(ack) => {
+                self.peers[peer].volumes[volume].note_sequence(ack.sequence);
+                self.on_resync_reply(volume, peer, EmptyReply::Failed, ack.sector, ack.bytes);
+            }
             Packet::NegAck(_) => self.abort_session(peer, "its disk has failed a write"),
             // The reads are repeated on the next source.
-            Packet::NegDataReply(_) if self.source_peer() == Some(peer) && self.next_source().is_some() => {
-                self.abort_session(peer, "its disk has failed a read");
+            Packet::NegDataReply(_)
+                if self.rules.copies().source_peer() == Some(peer) && self.rules.copies().next_source().is_some() =>
+            {
+                self.abort_session(peer, "its disk has failed a read")
             }
             Packet::NegDataReply(ack) if is_remote_read(ack.block_id) => self.on_remote_refusal(peer, ack.block_id),
-            Packet::NegDataReply(_) => return false,
-            _ => self.refuse_packet(peer, packet),
+            Packet::NegDataReply(ack) => {
+                self.peers[peer].volumes[volume].note_sequence(ack.sequence);
+                self.on_data_refused(volume, peer, &ack);
+            }
+            Packet::StateChangeReply(_)
+            | Packet::RecvAck(_)
+            | Packet::ResyncWriteAck(_)
+            | Packet::Superseded(_)
+            | Packet::ResyncIsInSync(_)
+            | Packet::ResyncCancel(_)
+            | Packet::RetryWrite(_)
+            | Packet::OnlineVerifyResult(_)
+            | connection_packet!()
+            | data_packet!() => self.refuse_packet(peer, &packet),
         }
-        true
-    }
-
-    /// Closes the connection because of a packet that the multi-copy rules do not allow now.
-    pub(in crate::replica) fn refuse_packet(&mut self, peer: PeerIndex, packet: &Packet) {
-        self.refuse_named_packet(peer, &self.packet_name(peer, packet));
-    }
-
-    fn refuse_named_packet(&mut self, peer: PeerIndex, name: &str) {
-        self.lose_connection(
-            peer,
-            ConnectionState::ProtocolError,
-            format!("received an unexpected or invalid {name} packet"),
-        );
     }
 }

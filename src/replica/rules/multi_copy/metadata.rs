@@ -8,6 +8,7 @@
 //! whatever is in memory, so the change itself must wait for the pages.
 
 use super::link::is_attached;
+use super::state::MultiCopyState;
 use crate::model::generation_id::GenerationId;
 use crate::model::mutants::Mutant;
 use crate::model::state::DiskState;
@@ -15,6 +16,9 @@ use crate::replica::Resource;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::VolumeIndex;
 use crate::replica::node_set::NodeSet;
+use crate::replica::output::Output;
+use crate::replica::settings::Settings;
+use crate::replica::volume::Volume;
 
 /// What a commit changes in the superblock, besides its flags.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,12 +41,77 @@ impl Commits {
     pub(super) fn cancel(&mut self) {
         self.running = None;
     }
+
+    pub(super) fn is_committing(&self) -> bool {
+        self.running.is_some()
+    }
+}
+
+impl MultiCopyState {
+    pub(in crate::replica) fn on_commit_durable(&mut self, volume: VolumeIndex, number: u64) {
+        let commits = &mut self.volumes[volume].commits;
+        commits.running.take_if(|_| commits.number == number);
+    }
+
+    /// True if the volume's activity log must count although this node is Secondary.
+    pub(in crate::replica) fn expects_writes(&self, volume: VolumeIndex) -> bool {
+        self.volumes[volume].session.is_some() || self.is_storing_promotion()
+    }
+
+    /// The volume's generation according to the grant record.
+    pub(super) fn current_generation(&self, volume: &Volume) -> GenerationId {
+        let number = volume.settings.number.0;
+        self.view.as_ref().map_or(GenerationId::NONE, |view| view.generations.current(number))
+    }
+
+    pub(super) fn note_stored_generation(&mut self, local: &Volume, volume: VolumeIndex) {
+        if local.superblock_is_durable() {
+            self.volumes[volume].stored_generation = local.own_generation();
+        } else {
+            self.schedule.poll();
+        }
+    }
+}
+
+impl Volume {
+    /// The generation in the local superblock, without the Primary flag. `None` without a usable disk.
+    pub(super) fn own_generation(&self) -> Option<GenerationId> {
+        self.disk
+            .as_ref()
+            .filter(|_| self.has_disk())
+            .map(|disk| disk.superblock.generations.current.with_primary_flag(false))
+    }
+
+    /// Gives each of `copies` on another node a slot.
+    pub(super) fn assign_slots(&mut self, out: &mut Output, settings: &Settings, copies: NodeSet) {
+        let others = copies.without(settings.node_id);
+        if let Some(disk) = self.usable_disk() {
+            disk.assign_slots(others);
+            out.needs_another_pass = true;
+        } else if let Some(marks) = &mut self.memory_marks {
+            marks.assign_slots(others);
+        }
+    }
+
+    /// Writes cleared bits without the usual delay, so that a crash does not bring back those of a finished resync.
+    pub(super) fn write_cleared_bits(&mut self, out: &mut Output) {
+        if let Some(disk) = self.usable_disk() {
+            disk.write_back_pages();
+            out.needs_another_pass = true;
+        }
+    }
+
+    /// The nodes that have a slot.
+    pub(super) fn slot_owners(&self) -> NodeSet {
+        let in_memory = self.memory_marks.as_ref().map(|marks| marks.slot_map);
+        self.disk.as_ref().map_or(in_memory, |disk| disk.slot_map).map_or(NodeSet::EMPTY, |map| map.owners())
+    }
 }
 
 impl Resource {
     /// Starts a commit. It has ended when `is_committing` is false.
     pub(super) fn commit_metadata(&mut self, volume: VolumeIndex, change: Change) {
-        let commits = &mut self.copies.volumes[volume].commits;
+        let commits = &mut self.rules.copies_mut().volumes[volume].commits;
         let earlier = commits.running.unwrap_or_default();
         commits.running =
             Some(Change { generation: change.generation.or(earlier.generation), disk: change.disk.or(earlier.disk) });
@@ -55,12 +124,8 @@ impl Resource {
         self.volumes[volume].after_pages(Then::CommitPages(number));
     }
 
-    pub(super) fn is_committing(&self, volume: VolumeIndex) -> bool {
-        self.copies.volumes[volume].commits.running.is_some()
-    }
-
     pub(in crate::replica) fn on_commit_pages_written(&mut self, volume: VolumeIndex, number: u64) {
-        let commits = &mut self.copies.volumes[volume].commits;
+        let commits = &mut self.rules.copies_mut().volumes[volume].commits;
         let Some(change) = commits.running.as_mut().filter(|_| commits.number == number).map(std::mem::take) else {
             return;
         };
@@ -74,97 +139,37 @@ impl Resource {
         self.after_superblock(volume, Then::CommitDurable(number));
     }
 
-    pub(in crate::replica) fn on_commit_durable(&mut self, volume: VolumeIndex, number: u64) {
-        let commits = &mut self.copies.volumes[volume].commits;
-        commits.running.take_if(|_| commits.number == number);
-    }
-
     /// Has the superblock's flags updated, unless the disk has failed. A failed disk must keep PRIMARY_IND.
     pub(super) fn refresh_superblock(&mut self, volume: VolumeIndex) {
         if is_attached(self.volumes[volume].disk_state) {
             self.superblock_changed(volume);
         }
     }
-
-    /// True if the volume's activity log must count although this node is Secondary.
-    pub(in crate::replica) fn expects_writes(&self, volume: VolumeIndex) -> bool {
-        self.copies.volumes[volume].session.is_some() || self.is_storing_promotion()
-    }
 }
 
 /// Generations.
 impl Resource {
-    /// The generation in the local superblock, without the Primary flag. `None` without a usable disk.
-    pub(super) fn own_generation(&self, volume: VolumeIndex) -> Option<GenerationId> {
-        let state = &self.volumes[volume];
-        state
-            .disk
-            .as_ref()
-            .filter(|_| state.has_disk())
-            .map(|disk| disk.superblock.generations.current.with_primary_flag(false))
-    }
-
-    /// The volume's generation according to the grant record.
-    pub(super) fn current_generation(&self, volume: VolumeIndex) -> GenerationId {
-        let number = self.volumes[volume].settings.number.0;
-        self.copies.view.as_ref().map_or(GenerationId::NONE, |view| view.generations.current(number))
-    }
-
     /// Has the Primary's own disk take the record's generation.
     pub(super) fn store_current_generation(&mut self, volume: VolumeIndex) {
-        let current = self.current_generation(volume);
-        let is_behind = !current.is_none() && self.own_generation(volume).is_some_and(|own| own != current);
-        if is_behind && !self.is_committing(volume) {
+        let current = self.rules.copies().current_generation(&self.volumes[volume]);
+        let is_behind = !current.is_none() && self.volumes[volume].own_generation().is_some_and(|own| own != current);
+        if is_behind && !self.rules.copies().volumes[volume].commits.is_committing() {
             self.commit_metadata(volume, Change { generation: Some(current.with_primary_flag(true)), disk: None });
-        }
-    }
-
-    pub(super) fn note_stored_generation(&mut self, volume: VolumeIndex) {
-        if self.volumes[volume].superblock_is_durable() {
-            self.copies.volumes[volume].stored_generation = self.own_generation(volume);
-        } else {
-            self.copies.schedule.poll();
         }
     }
 }
 
 /// Slots.
 impl Resource {
-    /// Gives each of `copies` on another node a slot.
-    pub(super) fn assign_slots(&mut self, volume: VolumeIndex, copies: NodeSet) {
-        let (state, others) = (&mut self.volumes[volume], copies.without(self.settings.node_id));
-        if let Some(disk) = state.usable_disk() {
-            disk.assign_slots(others);
-            self.out.needs_another_pass = true;
-        } else if let Some(marks) = &mut state.memory_marks {
-            marks.assign_slots(others);
-        }
-    }
-
     /// Prepares the slots of a disk for a session or a promotion. With `is_full`, every block differs from every copy.
     pub(super) fn prepare_slots(&mut self, volume: VolumeIndex, copies: NodeSet, must_merge: bool, is_full: bool) {
         // Before the assignment, because the bits that count may be in the slot of a former Primary that has left since.
         if let Some(disk) = self.volumes[volume].usable_disk().filter(|_| must_merge) {
             disk.bitmap.merge_slots();
         }
-        self.assign_slots(volume, copies);
+        self.volumes[volume].assign_slots(&mut self.out, &self.settings, copies);
         if is_full {
-            self.slot_owners(volume).iter().for_each(|node| self.local_disk(volume).set_all_bits(node));
+            self.volumes[volume].slot_owners().iter().for_each(|node| self.local_disk(volume).set_all_bits(node));
         }
-    }
-
-    /// Writes cleared bits without the usual delay, so that a crash does not bring back those of a finished resync.
-    pub(super) fn write_cleared_bits(&mut self, volume: VolumeIndex) {
-        if let Some(disk) = self.volumes[volume].usable_disk() {
-            disk.write_back_pages();
-            self.out.needs_another_pass = true;
-        }
-    }
-
-    /// The nodes that have a slot.
-    pub(super) fn slot_owners(&self, volume: VolumeIndex) -> NodeSet {
-        let state = &self.volumes[volume];
-        let in_memory = state.memory_marks.as_ref().map(|marks| marks.slot_map);
-        state.disk.as_ref().map_or(in_memory, |disk| disk.slot_map).map_or(NodeSet::EMPTY, |map| map.owners())
     }
 }

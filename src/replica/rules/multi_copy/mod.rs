@@ -3,8 +3,12 @@
 //! Data flows only between the Primary and each copy, in a *session*. The grant record decides the direction of a resync,
 //! and the bitmaps decide its blocks. `docs/dev/multi-copy.md` describes the protocol and its invariants R1 to R5.
 //!
-//! These rules replace the handshake, the state transitions and the generations of `state`. Writes, reads, epochs and the
+//! These rules replace the handshake, the state transitions and the generations of `pair`. Writes, reads, epochs and the
 //! copying of blocks use the same code as a pair.
+//!
+//! `MultiCopyState` and its parts, such as `PrimarySession`, `CopySession`, `PendingWrites`, `Verify` and `Growth`, never see
+//! the resource; `context` has what they borrow. The fields of a part are private to its module, whose `impl Resource`
+//! has the steps that close a link, complete a write or change the disk.
 //!
 //! | Files | Subject |
 //! |---|---|
@@ -13,20 +17,20 @@
 //! | `primary`, `copy` | The two sides of a session |
 //! | `writes`, `received`, `gate` | Pending writes on the Primary and on a copy, and the reply gate |
 //! | `reach` | The minimum, and whether a Secondary would reach it |
-//! | `clear_bits` | Clearing the bits that the copies keep for each other |
+//! | `primary::clear_bits` | Clearing the bits that the copies keep for each other |
 //! | `role`, `commands`, `disk`, `metadata` | Promotion, admin commands, the local disk, and the order of metadata writes |
 //! | `diskless`, `remote_reads` | A Primary that reads another node's copy |
-//! | `grow`, `verify`, `findings`, `repair`, `locked_reads` | Resize, verify and repair |
+//! | `grow`, `verify`, `findings`, `verify::repair`, `locked_reads` | Resize, verify and repair |
 //! | `states`, `report`, `status`, `lag`, `inspect` | What DRBD's states, the manager, operators and the simulator see |
 //!
 //! Invariants: a connection has at most one session per volume, which ends only with the connection. Every irregularity
 //! closes the connection, so no packet is ever late. The Primary takes every decision of a session.
 //!
 //! A message handler only records what has arrived. `settle_sessions` then takes each step whose conditions hold. It runs
-//! after `note_copy_change`, and on every pass while a step waits for I/O (`Schedule::poll`).
+//! after `note_change`, and on every pass while a step waits for I/O (`Schedule::poll`).
 
-mod clear_bits;
 mod commands;
+mod context;
 mod copy;
 mod disk;
 mod diskless;
@@ -46,11 +50,10 @@ mod primary;
 mod reach;
 mod received;
 mod remote_reads;
-mod repair;
 mod report;
 mod role;
 pub(in crate::replica) mod state;
-mod states;
+pub(super) mod states;
 mod status;
 mod verify;
 mod view;
@@ -59,10 +62,13 @@ mod writes;
 #[cfg(test)]
 mod tests;
 
+use super::Rules;
+use super::multi_copy::state::MultiCopyState;
 use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::action::Action;
 use crate::replica::index::PEER_SLOTS;
+use crate::replica::output::Output;
 use crate::replica::settings::Settings;
 
 /// The settings that only a multi-copy resource has.
@@ -73,6 +79,14 @@ pub struct MultiCopyOptions {
     pub fails_without_quorum: bool,
     /// True if the resource runs without the cluster and without connections (`promote --alone`).
     pub is_alone: bool,
+}
+
+impl MultiCopyState {
+    /// Has `settle_sessions` run before the event ends.
+    pub(in crate::replica) fn note_change(&mut self, out: &mut Output) {
+        self.schedule.note_change();
+        out.needs_another_pass = true;
+    }
 }
 
 impl Resource {
@@ -87,29 +101,28 @@ impl Resource {
         assert!(settings.peers.len() <= PEER_SLOTS, "more peers than a copy set can have");
         settings.is_managed = !options.is_alone;
         settings.peers.iter_mut().for_each(peers::drop_two_copy_options);
-        Self::with_rules(settings, Some(options))
+        let copies = MultiCopyState::new(options, &settings);
+        Self::with_rules(settings, Rules::MultiCopy(Box::new(copies)))
     }
 
     /// True if the resource was created with multi-copy rules.
     #[must_use]
     #[inline]
     pub fn is_multi_copy(&self) -> bool {
-        self.copies.options.is_some()
+        matches!(self.rules, Rules::MultiCopy(_))
     }
 
     /// Applies the options that can change at run time, as [`Self::handle`] takes an event. `is_alone` is not one of them.
     pub fn set_multi_copy_options(&mut self, now: Instant, options: MultiCopyOptions, actions: &mut Vec<Action>) {
-        self.handle_call(now, actions, |resource| {
-            if let Some(current) = &mut resource.copies.options {
-                current.fails_without_quorum = options.fails_without_quorum;
-            }
-        });
+        self.set_fails_without_quorum(now, options.fails_without_quorum, actions);
     }
 
     /// Changes `on-no-quorum`, as [`Self::handle`] takes an event. Whether the resource runs alone cannot change.
     pub(crate) fn set_fails_without_quorum(&mut self, now: Instant, fails: bool, actions: &mut Vec<Action>) {
         self.handle_call(now, actions, |resource| {
-            resource.copies.options.iter_mut().for_each(|options| options.fails_without_quorum = fails);
+            if let Rules::MultiCopy(copies) = &mut resource.rules {
+                copies.options.fails_without_quorum = fails;
+            }
         });
     }
 
@@ -118,17 +131,11 @@ impl Resource {
         self.out.now = now;
         std::mem::swap(&mut self.out.actions, actions);
         let result = call(self);
-        self.wake_progress();
-        self.note_copy_change();
+        self.connection.wake_progress(self.out.now, &self.peers);
+        self.rules.note_change(&mut self.out);
         self.settle();
         std::mem::swap(&mut self.out.actions, actions);
         result
-    }
-
-    /// Has `settle_sessions` run before the event ends.
-    pub(in crate::replica) fn note_copy_change(&mut self) {
-        self.copies.schedule.note_change();
-        self.out.needs_another_pass = true;
     }
 
     /// Starts all work that has become possible, and repeats until nothing changes.
@@ -148,10 +155,10 @@ impl Resource {
                 self.settle_checkpoints(volume);
                 self.settle_pending_writes(volume);
             }
-            if self.copies.schedule.begin_pass() {
+            if self.rules.copies_mut().schedule.begin_pass() {
                 self.settle_sessions();
             }
-            self.fail_requests_without_quorum();
+            self.with_copies(|copies, cx| copies.fail_requests_without_quorum(cx));
             for peer in self.peers.indices() {
                 self.start_queued_reads(peer);
                 self.update_throttle(peer);
@@ -169,30 +176,30 @@ impl Resource {
     fn settle_sessions(&mut self) {
         self.settle_multi_copy_promotion();
         for volume in self.volumes.indices() {
-            self.settle_invalidation(volume);
+            self.with_copies(|copies, cx| copies.settle_invalidation(cx, volume));
             self.settle_copy_session(volume);
-            self.measure_if_too_small(volume);
+            self.with_copies(|copies, cx| copies.measure_if_too_small(cx, volume));
             self.settle_secondary_disk(volume);
         }
-        if self.copies.period.is_some() {
-            self.choose_source();
+        if self.rules.copies().period.is_some() {
+            self.with_copies(|copies, cx| copies.choose_source(cx));
             self.settle_primary_sessions();
             for volume in self.volumes.indices() {
                 self.settle_grow(volume);
-                self.settle_clear_bits(volume);
+                self.with_copies(|copies, cx| copies.settle_clear_bits(cx, volume));
                 self.settle_verify(volume);
                 self.settle_majority_repair(volume);
             }
-            self.settle_gate();
+            self.with_copies(|copies, cx| copies.settle_gate(cx));
         }
         for volume in self.volumes.indices() {
-            self.note_stored_generation(volume);
+            self.rules.copies_mut().note_stored_generation(&self.volumes[volume], volume);
             for peer in self.peers.indices() {
                 self.send_bitmap_pieces(volume, peer);
-                self.settle_status(volume, peer);
+                self.with_copies(|copies, cx| copies.settle_status(cx, volume, peer));
                 self.refresh_view(volume, peer);
             }
         }
-        self.copies.report.invalidate();
+        self.rules.copies_mut().report.invalidate();
     }
 }

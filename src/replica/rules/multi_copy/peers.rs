@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::members::node_id_of;
-use super::state::CopyPeer;
+use super::state::{CopyPeer, MultiCopyState};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::model::ids::NodeId;
 use crate::model::state::ConnectionState;
@@ -15,14 +15,69 @@ use crate::replica::action::Action;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::connection::digests::Digests;
 use crate::replica::index::{PEER_SLOTS, PeerIndex};
-use crate::replica::peer::Peer;
+use crate::replica::lease::state::LeaseState;
+use crate::replica::peer::{Peer, Peers};
 use crate::replica::request::Net;
+use crate::replica::request::state::RequestState;
 use crate::replica::settings::{Fencing, PeerSettings};
 use crate::replica::{Expectation, Precedence, Resource};
 
 /// Resets the options that would start parts of the two-copy rules.
 pub(super) fn drop_two_copy_options(settings: &mut PeerSettings) {
     (settings.fencing, settings.allow_two_primaries) = (Fencing::DontCare, false);
+}
+
+impl MultiCopyState {
+    fn install_peer(
+        &mut self,
+        lease: &mut LeaseState,
+        requests: &mut RequestState,
+        peers: &mut Peers,
+        peer: PeerIndex,
+        settings: PeerSettings,
+        digests: Digests,
+    ) {
+        let mut state = Peer { digests, ..Peer::new(settings, self.volumes.len()) };
+        let mut copy = CopyPeer::new(&state.settings, self.volumes.len());
+        for volume in self.volumes.indices() {
+            copy.volumes[volume].required_since = self.volumes[volume].writes.next_number();
+            // Every peer holds the volume's local pause flags.
+            if let Some(other) = peers.iter().next().map(|other| &other.volumes[volume]) {
+                (state.volumes[volume].user_isp, state.volumes[volume].aftr_isp) = (other.user_isp, other.aftr_isp);
+            }
+        }
+        if peer.0 == self.peers.len() {
+            peers.push(state);
+            self.peers.push(copy);
+            return lease.add_peer();
+        }
+        // Flushes in flight refer to the epoch numbers, and pending writes to the former peer's results.
+        state.log = std::mem::take(&mut peers[peer].log);
+        requests.writes.iter_mut().for_each(|(_, write)| write.net[peer] = Net::NotSent);
+        (peers[peer], self.peers[peer]) = (state, copy);
+    }
+
+    pub(super) fn node_of(&self, peer: PeerIndex) -> NodeId {
+        self.peers[peer].node_id
+    }
+
+    /// The peer of the view's host with this node id, unless the configuration lacks it.
+    pub(super) fn peer_of(&self, node: NodeId) -> Option<PeerIndex> {
+        self.peers.indices().find(|peer| self.peers[*peer].is_member && self.node_of(*peer) == node)
+    }
+
+    /// Notes which peers the view lists.
+    pub(super) fn find_member_peers(&mut self) {
+        let Some(view) = &self.view else { return };
+        for peer in self.peers.iter_mut() {
+            peer.is_member = node_id_of(view, &peer.name) == Some(peer.node_id);
+        }
+    }
+
+    /// True if this node may connect to the peer. Before the first view, it establishes sockets to all and sends nothing.
+    pub(super) fn may_connect(&self, peer: PeerIndex) -> bool {
+        self.view.is_none() || self.members.is_listed && self.peers[peer].is_member
+    }
 }
 
 impl Resource {
@@ -55,7 +110,7 @@ impl Resource {
         self.handle_call(now, actions, |resource| {
             resource.place_peer(PeerIndex(index), settings, digests)?;
             resource.settings.peers = resource.peers.iter().map(|peer| peer.settings.clone()).collect();
-            resource.find_member_peers();
+            resource.rules.copies_mut().find_member_peers();
             resource.connect_members();
             Ok(())
         })
@@ -65,10 +120,11 @@ impl Resource {
     #[must_use]
     pub fn is_peer_unused(&self, index: usize) -> bool {
         let peer = PeerIndex(index);
-        self.copies.view.is_some()
-            && self.copies.peers.get(peer).is_some_and(|it| !it.is_member)
+        self.is_multi_copy()
+            && self.rules.copies().view.is_some()
+            && self.rules.copies().peers.get(peer).is_some_and(|it| !it.is_member)
             && self.peers[peer].connection.is_off()
-            && self.is_drained(peer)
+            && self.receiver.is_drained(&self.peers[peer], peer)
     }
 
     fn place_peer(&mut self, peer: PeerIndex, settings: PeerSettings, digests: Digests) -> Result<(), Refusal> {
@@ -81,7 +137,14 @@ impl Resource {
             self.refuse_net_options(peer, &settings, &digests)?;
             self.apply_net_options(peer, settings, digests);
         } else if peer.0 == self.peers.len() || self.is_peer_unused(peer.0) {
-            self.install_peer(peer, settings, digests);
+            self.rules.copies_mut().install_peer(
+                &mut self.lease,
+                &mut self.requests,
+                &mut self.peers,
+                peer,
+                settings,
+                digests,
+            );
         } else {
             let message =
                 format!("cannot replace the peer {}: it is still in use; try again", self.peers[peer].settings.name);
@@ -90,52 +153,9 @@ impl Resource {
         Ok(())
     }
 
-    fn install_peer(&mut self, peer: PeerIndex, settings: PeerSettings, digests: Digests) {
-        let mut state = Peer { digests, ..Peer::new(settings, self.volumes.len()) };
-        let mut copy = CopyPeer::new(self.volumes.len());
-        for volume in self.volumes.indices() {
-            copy.volumes[volume].required_since = self.copies.volumes[volume].writes.next_number();
-            // Every peer holds the volume's local pause flags.
-            if let Some(other) = self.peers.iter().next().map(|other| &other.volumes[volume]) {
-                (state.volumes[volume].user_isp, state.volumes[volume].aftr_isp) = (other.user_isp, other.aftr_isp);
-            }
-        }
-        if peer.0 == self.peers.len() {
-            self.peers.push(state);
-            self.copies.peers.push(copy);
-            return self.lease.add_peer();
-        }
-        // Flushes in flight refer to the epoch numbers, and pending writes to the former peer's results.
-        state.log = std::mem::take(&mut self.peers[peer].log);
-        self.requests.writes.iter_mut().for_each(|(_, write)| write.net[peer] = Net::NotSent);
-        (self.peers[peer], self.copies.peers[peer]) = (state, copy);
-    }
-
-    pub(super) fn node_of(&self, peer: PeerIndex) -> NodeId {
-        self.peers[peer].settings.node_id
-    }
-
-    /// The peer of the view's host with this node id, unless the configuration lacks it.
-    pub(super) fn peer_of(&self, node: NodeId) -> Option<PeerIndex> {
-        self.peers.indices().find(|peer| self.copies.peers[*peer].is_member && self.node_of(*peer) == node)
-    }
-
-    /// Notes which peers the view lists.
-    pub(super) fn find_member_peers(&mut self) {
-        let Some(view) = &self.copies.view else { return };
-        for (peer, copy) in self.peers.iter().zip(self.copies.peers.iter_mut()) {
-            copy.is_member = node_id_of(view, &peer.settings.name) == Some(peer.settings.node_id);
-        }
-    }
-
-    /// True if this node may connect to the peer. Before the first view, it establishes sockets to all and sends nothing.
-    pub(super) fn may_connect(&self, peer: PeerIndex) -> bool {
-        self.copies.view.is_none() || self.copies.members.is_listed && self.copies.peers[peer].is_member
-    }
-
     /// Updates the cluster handshakes, connects to the hosts of the view, and disconnects from all other peers.
     pub(super) fn connect_members(&mut self) {
-        if let Some(view) = &self.copies.view {
+        if let Some(view) = &self.rules.copies().view {
             let expectation = |peer: &Peer| Expectation {
                 own: view.handshake.clone(),
                 peer: peer.settings.name.clone(),
@@ -143,11 +163,12 @@ impl Resource {
                 epoch: view.epoch,
                 precedence: Precedence::Generations,
             };
-            self.on_expectations(self.peers.iter().map(expectation).collect());
+            let expected = self.peers.iter().map(expectation).collect();
+            self.peers.on_expectations(&mut self.out, &mut self.lease, expected);
         }
         for peer in self.peers.indices() {
-            match (self.may_connect(peer), self.peers[peer].connection.is_off()) {
-                (true, true) if self.copies.wants_connections => self.start_connecting(peer, Duration::ZERO),
+            match (self.rules.copies().may_connect(peer), self.peers[peer].connection.is_off()) {
+                (true, true) if self.rules.copies().wants_connections => self.start_connecting(peer, Duration::ZERO),
                 (false, false) => {
                     self.end_link(peer, ConnectionState::Disconnecting);
                     let reason = "the cluster does not list both nodes as hosts of this resource";

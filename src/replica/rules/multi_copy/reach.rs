@@ -1,47 +1,54 @@
 //! Which copies count towards the minimum, and whether a Secondary would reach it in place of a Primary that is cut off.
 
+use super::state::MultiCopyState;
 use crate::model::mutants::Mutant;
 use crate::model::state::Role;
-use crate::replica::Resource;
+use crate::model::time::Instant;
+use crate::replica::connection::state::SharedConnectionState;
 use crate::replica::index::PeerIndex;
+use crate::replica::peer::Peers;
 
-impl Resource {
-    /// The number of copies that writes on this node need. It is 1 for a pair.
+impl MultiCopyState {
+    /// The number of copies that writes on this node need.
     pub(in crate::replica) fn minimum_copies(&self) -> usize {
-        let set = self.copies.view.as_ref().map(|view| &view.set);
-        set.and_then(|set| Some(set.minimum(set.site_of(&self.settings.node_name)?))).unwrap_or(1)
+        let set = self.view.as_ref().map(|view| &view.set);
+        set.and_then(|set| Some(set.minimum(set.site_of(&self.node_name)?))).unwrap_or(1)
     }
 
     /// True if the peer has a copy for which writes on this node wait.
     pub(in crate::replica) fn is_awaited_copy(&self, peer: PeerIndex) -> bool {
-        self.copies.peers[peer].is_member
-            && self.copies.members.others.contains(self.node_of(peer))
-            && self.is_awaited(peer)
+        self.peers[peer].is_member && self.members.others.contains(self.node_of(peer)) && self.is_awaited(peer)
     }
 
     /// True if the peer's copy is in the in-sync set, and synchronized with this Primary.
     pub(in crate::replica) fn is_synchronized_member(&self, peer: PeerIndex) -> bool {
-        self.copies.members.counted.contains(self.node_of(peer)) && self.is_synchronized(peer)
+        self.members.counted.contains(self.node_of(peer)) && self.is_synchronized(peer)
     }
 
     /// True if this node must probe the other copies. An idle connection does not prove that it reaches them.
-    pub(in crate::replica) fn is_asked_for_reach(&self) -> bool {
-        self.role == Role::Secondary && self.copies.view.as_ref().is_some_and(|view| view.asks_for_reach)
+    pub(in crate::replica) fn is_asked_for_reach(&self, role: Role) -> bool {
+        role == Role::Secondary && self.view.as_ref().is_some_and(|view| view.asks_for_reach)
     }
 
     /// True if this node is asked, and the minimum of copies in its site, with its own, have just completed a probe.
-    pub(super) fn reaches_minimum(&self) -> bool {
-        let (now, members) = (self.out.now, self.copies.members);
+    pub(super) fn reaches_minimum(
+        &self,
+        now: Instant,
+        role: Role,
+        connection: &SharedConnectionState,
+        peers: &Peers,
+    ) -> bool {
+        let members = self.members;
         let is_reached = |peer: &PeerIndex| {
             // A diskless host must not stay barred because its peers take no probes.
-            let has_replied = self.peers[*peer].link().is_some_and(|link| {
+            let has_replied = peers[*peer].link().is_some_and(|link| {
                 link.probes().result(now).is_some() || members.is_diskless && link.is_up() && !link.has_progress()
             });
             (members.local & members.others).contains(self.node_of(*peer))
                 && (has_replied || Mutant::HandOverWithoutReach.active())
         };
-        self.is_asked_for_reach()
-            && (members.is_diskless || self.connection.progress.probes.result(now).is_some())
+        self.is_asked_for_reach(role)
+            && (members.is_diskless || connection.progress.probes.result(now).is_some())
             && usize::from(!members.is_diskless) + self.peers.indices().filter(is_reached).count()
                 >= self.minimum_copies()
     }

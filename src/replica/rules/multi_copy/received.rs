@@ -6,12 +6,15 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use super::context::Context;
 use super::messages::{Unexpected, expect_that};
+use super::state::MultiCopyState;
 use crate::model::mutants::Mutant;
 use crate::model::units::SectorRange;
-use crate::replica::Resource;
 use crate::replica::index::VolumeIndex;
 use crate::replica::node_set::NodeSet;
+use crate::replica::output::Output;
+use crate::replica::volume::Volume;
 
 /// The pending writes of one volume. They are numbered in the order of their arrival, over all sessions.
 #[derive(Debug, Default)]
@@ -51,25 +54,56 @@ impl ReceivedWrites {
     fn pop(&mut self) -> Option<ReceivedWrite> {
         self.queue.pop_front().inspect(|_| self.front += 1)
     }
-}
 
-impl Resource {
-    /// Handles `LogExtents`. It only saves time: each write still pins its extents when it arrives.
-    pub(super) fn on_log_extents(&mut self, volume: VolumeIndex, extents: Range<u32>) {
-        if let Some(disk) = self.volumes[volume].usable_disk() {
-            disk.log.expect_writes(extents.start..extents.end.min(disk.extents()));
-            self.out.needs_another_pass = true;
-        }
+    /// Handles `Retire`: marks the oldest writes for the copies that lack them, and unpins them.
+    pub(super) fn on_retire(
+        &mut self,
+        cx: &mut Context<'_>,
+        volume: VolumeIndex,
+        count: u32,
+        lacking: NodeSet,
+    ) -> Result<(), Unexpected> {
+        expect_that(count as usize <= self.queue.len() && self.is_done_before(self.front + u64::from(count)))?;
+        let lacking = if Mutant::RetireMarksNothing.active() { NodeSet::EMPTY } else { lacking };
+        (0..count).for_each(|_| self.retire_oldest(cx, volume, lacking));
+        Ok(())
     }
 
-    /// Adds a write from the Primary, and returns its number.
-    pub(in crate::replica) fn add_received_write(&mut self, volume: VolumeIndex, range: SectorRange) -> u64 {
-        if Mutant::MirroredWriteClearsBit.active()
-            && let Some(session) = self.copies.volumes[volume].session
-        {
-            self.clear_touched_blocks(volume, session.terms.source, range);
+    fn retire_oldest(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, lacking: NodeSet) {
+        let Some(ReceivedWrite { range, pin, .. }) = self.pop() else { return };
+        if !lacking.is_empty() {
+            cx.local_disk(volume).mark_for(lacking, range);
         }
-        let received = &mut self.copies.volumes[volume].received;
+        if let Some(incarnation) = pin {
+            cx.volumes[volume].unpin_extents(incarnation, range);
+        }
+    }
+}
+
+impl Volume {
+    /// Handles `LogExtents`. It only saves time: each write still pins its extents when it arrives.
+    pub(super) fn on_log_extents(&mut self, out: &mut Output, extents: Range<u32>) {
+        if let Some(disk) = self.usable_disk() {
+            disk.log.expect_writes(extents.start..extents.end.min(disk.extents()));
+            out.needs_another_pass = true;
+        }
+    }
+}
+
+impl MultiCopyState {
+    /// Adds a write from the Primary, and returns its number.
+    pub(in crate::replica) fn add_received_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        volume: VolumeIndex,
+        range: SectorRange,
+    ) -> u64 {
+        if Mutant::MirroredWriteClearsBit.active()
+            && let Some(session) = self.volumes[volume].session
+        {
+            cx.local_disk(volume).clear_touched_blocks(session.terms().source, range);
+        }
+        let received = &mut self.volumes[volume].received;
         received.queue.push_back(ReceivedWrite { range, is_done: false, pin: None });
         received.next_number() - 1
     }
@@ -81,7 +115,7 @@ impl Resource {
         number: u64,
         mut pin: Option<u64>,
     ) -> Option<u64> {
-        let received = &mut self.copies.volumes[volume].received;
+        let received = &mut self.volumes[volume].received;
         if let Some(write) = number.checked_sub(received.front).and_then(|index| received.queue.get_mut(index as usize))
         {
             (write.is_done, write.pin) = (true, pin.take_if(|_| !Mutant::CopyUnpinsBeforeRetire.active()));
@@ -90,34 +124,15 @@ impl Resource {
     }
 
     pub(in crate::replica) fn has_received_writes(&self, volume: VolumeIndex) -> bool {
-        !self.copies.volumes[volume].received.queue.is_empty()
-    }
-
-    /// Handles `Retire`: marks the oldest writes for the copies that lack them, and unpins them.
-    pub(super) fn on_retire(&mut self, volume: VolumeIndex, count: u32, lacking: NodeSet) -> Result<(), Unexpected> {
-        let received = &self.copies.volumes[volume].received;
-        expect_that(
-            count as usize <= received.queue.len() && received.is_done_before(received.front + u64::from(count)),
-        )?;
-        let lacking = if Mutant::RetireMarksNothing.active() { NodeSet::EMPTY } else { lacking };
-        (0..count).for_each(|_| self.retire_received_write(volume, lacking));
-        Ok(())
+        !self.volumes[volume].received.queue.is_empty()
     }
 
     /// Marks the pending writes of an ended session for every copy. It is unknown which of them have these writes.
-    pub(super) fn mark_received_writes(&mut self, volume: VolumeIndex) {
-        let owners = self.slot_owners(volume);
+    pub(super) fn mark_received_writes(&mut self, cx: &mut Context<'_>, volume: VolumeIndex) {
+        let owners = cx.volumes[volume].slot_owners();
         let lacking = if Mutant::ForgetPendingWrites.active() { NodeSet::EMPTY } else { owners };
         while self.has_received_writes(volume) {
-            self.retire_received_write(volume, lacking);
-        }
-    }
-
-    fn retire_received_write(&mut self, volume: VolumeIndex, lacking: NodeSet) {
-        let Some(ReceivedWrite { range, pin, .. }) = self.copies.volumes[volume].received.pop() else { return };
-        self.mark_for(volume, lacking, range);
-        if let Some(incarnation) = pin {
-            self.unpin_extents(volume, incarnation, range);
+            self.volumes[volume].received.retire_oldest(cx, volume, lacking);
         }
     }
 }

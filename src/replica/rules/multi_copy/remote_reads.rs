@@ -50,12 +50,12 @@ pub(super) enum Reader {
 impl Resource {
     /// Reads resync data from the source copy.
     pub(in crate::replica) fn read_for_resync(&mut self, volume: VolumeIndex, key: SourceReadKey, range: SectorRange) {
-        let source = self.source_peer().expect("only a Primary with a source peer reads remotely");
+        let source = self.rules.copies().source_peer().expect("only a Primary with a source peer reads remotely");
         self.read_from_copy(volume, source, range, Reader::Resync(key));
     }
 
     pub(super) fn read_from_copy(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange, reader: Reader) {
-        let (since, remote) = (self.out.now, &mut self.copies.remote_reads);
+        let (since, remote) = (self.out.now, &mut self.rules.copies_mut().remote_reads);
         remote.started += 1;
         let id = REMOTE_READ | remote.started;
         remote.reads.insert(id, RemoteRead { peer, range, since, reader });
@@ -68,31 +68,32 @@ impl Resource {
 
     pub(super) fn on_remote_data(&mut self, peer: PeerIndex, reply: &ReadReply) -> Result<(), Unexpected> {
         let id = reply.block_id.to_u64();
-        let read = self.copies.remote_reads.reads.get(&id).ok_or(Unexpected)?;
+        let read = self.rules.copies().remote_reads.reads.get(&id).ok_or(Unexpected)?;
         expect_that(
             (read.peer, read.range.start, read.range.bytes()) == (peer, reply.sector, reply.payload.len() as u64),
         )?;
-        expect_that(self.is_digest_valid(peer, &reply.digest, &reply.payload))?;
+        expect_that(self.peers[peer].is_digest_valid(&reply.digest, &reply.payload))?;
         self.end_remote_read_by_id(id, Some(reply.payload.clone()));
         Ok(())
     }
 
     pub(super) fn on_remote_refusal(&mut self, peer: PeerIndex, block_id: BlockId) {
-        if self.copies.remote_reads.reads.get(&block_id.to_u64()).is_some_and(|read| read.peer == peer) {
+        if self.rules.copies().remote_reads.reads.get(&block_id.to_u64()).is_some_and(|read| read.peer == peer) {
             self.end_remote_read_by_id(block_id.to_u64(), None);
         }
     }
 
     /// Ends the reads on a link that has ended.
     pub(super) fn fail_remote_reads(&mut self, peer: PeerIndex) {
-        let lost = self.copies.remote_reads.reads.iter().filter(|(_, read)| read.peer == peer);
+        let lost = self.rules.copies().remote_reads.reads.iter().filter(|(_, read)| read.peer == peer);
         for id in lost.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.end_remote_read_by_id(id, None);
         }
     }
 
     fn end_remote_read_by_id(&mut self, id: u64, data: Option<Bytes>) {
-        let Some(RemoteRead { peer, range, since, reader }) = self.copies.remote_reads.reads.remove(&id) else {
+        let Some(RemoteRead { peer, range, since, reader }) = self.rules.copies_mut().remote_reads.reads.remove(&id)
+        else {
             return;
         };
         if let Some(link) = self.peers[peer].link_mut() {

@@ -4,10 +4,13 @@ use super::link::is_consistent;
 use super::members::node_id_of;
 use super::primary::{Readiness, Stage};
 use super::role::Source;
+use super::state::MultiCopyState;
 use crate::model::copies::{CopyReport, CopyState, DiskFitness, DiskMatch, GrantView, PeerCopy};
 use crate::model::mutants::Mutant;
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::Peer;
+use crate::replica::volume::Volumes;
 
 /// The last report that was taken.
 #[derive(Debug, Default)]
@@ -28,60 +31,25 @@ fn lowest_number(disks: impl Iterator<Item = Option<DiskMatch>>) -> Option<u64> 
     disks.map(|found| if let Some(DiskMatch::Current(number)) = found { Some(number) } else { None }).min().flatten()
 }
 
-impl Resource {
-    /// The report for the cluster manager, if it has changed since the last call. A two-copy resource has none.
-    pub fn take_copy_report(&mut self) -> Option<CopyReport> {
-        if std::mem::replace(&mut self.copies.report.is_current, true) || !self.is_multi_copy() {
-            return None;
-        }
-        let report = Some(self.copy_report()).filter(|report| self.copies.report.last.as_ref() != Some(report))?;
-        self.copies.report.last = Some(report.clone());
-        Some(report)
-    }
-
-    fn copy_report(&self) -> CopyReport {
-        let mut report = CopyReport::default();
-        let Some(view) = &self.copies.view else { return report };
-        let stored = |volume: VolumeIndex| {
-            let (number, generation) =
-                (self.volumes[volume].settings.number.0, self.copies.volumes[volume].stored_generation?);
-            Some(view.generations.classify(number, &self.settings.node_name, generation))
-        };
-        report.view_number = view.number;
-        report.disk = self.disk_fitness();
-        report.reaches_minimum = self.reaches_minimum();
-        report.stored_number = lowest_number(self.volumes.indices().map(stored));
-        let Some(period) = &self.copies.period else { return report };
-        report.primary_epoch = Some(period.epoch);
-        report.has_source = self.source_node().is_some();
-        report.has_lost_source = period.source == Source::Lost;
-        report.is_gate_open = self.is_gate_open();
-        report.needs_slot_merge = self.needs_slot_merge();
-        for (name, _) in view.set.copies().filter(|(name, _)| *name != self.settings.node_name) {
-            let peer = node_id_of(view, name).and_then(|node| self.peer_of(node));
-            report.peers.insert(name.to_owned(), peer.map(|peer| self.peer_copy(peer)).unwrap_or_default());
-        }
-        report
-    }
-
+impl MultiCopyState {
     /// Whether this node could serve as Primary.
-    pub(super) fn disk_fitness(&self) -> DiskFitness {
-        let members = &self.copies.members;
-        if self.configuration_problem().is_some() {
+    pub(super) fn disk_fitness(&self, volumes: &Volumes) -> DiskFitness {
+        let members = &self.members;
+        if self.configuration_problem(volumes).is_some() {
             return DiskFitness::Missing;
         }
         if members.is_diskless {
-            let has_source =
-                self.source_peer().is_some() || self.source_candidates().any(|peer| self.has_current_disks(peer));
+            let has_source = self.source_peer().is_some()
+                || self.source_candidates().any(|peer| self.has_current_disks(volumes, peer));
             return if has_source { DiskFitness::Usable } else { DiskFitness::Missing };
         }
         // The operator has forced the disk of the first promotion. One that is attached later under that grant may be blank.
-        let is_first = |view: &GrantView| view.is_forced && self.copies.last_epoch != Some(view.epoch);
-        let is_forced = self.is_holder() && self.copies.view.as_ref().is_some_and(is_first);
-        let of_volume = |volume: VolumeIndex| match self.classify_own(volume) {
+        let is_first = |view: &GrantView| view.is_forced && self.last_epoch != Some(view.epoch);
+        let is_forced = self.is_holder() && self.view.as_ref().is_some_and(is_first);
+        let of_volume = |volume: VolumeIndex| match self.classify_own(&volumes[volume]) {
             None => DiskFitness::Missing,
-            Some(_) if is_forced && !self.current_generation(volume).is_none() => DiskFitness::Usable,
-            Some(DiskMatch::Current(_)) if is_consistent(self.volumes[volume].disk_state) => DiskFitness::Usable,
+            Some(_) if is_forced && !self.current_generation(&volumes[volume]).is_none() => DiskFitness::Usable,
+            Some(DiskMatch::Current(_)) if is_consistent(volumes[volume].disk_state) => DiskFitness::Usable,
             Some(DiskMatch::Current(_) | DiskMatch::Blank | DiskMatch::Old) => DiskFitness::NeedsFullResync,
             Some(_) => DiskFitness::Foreign,
         };
@@ -90,19 +58,20 @@ impl Resource {
         worst_first.into_iter().find(is_found).unwrap_or(DiskFitness::Usable)
     }
 
-    fn peer_copy(&self, peer: PeerIndex) -> PeerCopy {
+    fn peer_copy(&self, volumes: &Volumes, remote: &Peer, peer: PeerIndex) -> PeerCopy {
         let mut copy = PeerCopy::default();
-        copy.state = self.copy_state(peer);
-        copy.incarnation = self.peers[peer].link().and_then(|link| link.incarnation());
+        copy.state = self.copy_state(volumes, remote, peer);
+        copy.incarnation = remote.link().and_then(|link| link.incarnation());
         copy.is_confirmed = self.is_confirmed(peer);
-        copy.stored_number = lowest_number(self.volumes.indices().map(|volume| self.classify_peer(volume, peer)));
+        copy.stored_number =
+            lowest_number(self.volumes.indices().map(|volume| self.classify_peer(&volumes[volume], volume, peer)));
         copy
     }
 
-    pub(super) fn copy_state(&self, peer: PeerIndex) -> CopyState {
-        let is_unusable = |volume| matches!(self.readiness(volume, peer), Readiness::Unusable(_));
+    pub(super) fn copy_state(&self, volumes: &Volumes, remote: &Peer, peer: PeerIndex) -> CopyState {
+        let is_unusable = |volume| matches!(self.readiness(&volumes[volume], volume, peer), Readiness::Unusable(_));
         match self.slowest_stage(peer) {
-            _ if !self.is_linked(peer) => CopyState::Disconnected,
+            _ if !remote.is_linked() => CopyState::Disconnected,
             None if self.volumes.indices().any(is_unusable) => CopyState::Unusable,
             Some(Stage::Synchronized) => CopyState::Synchronized,
             Some(Stage::Resyncing) => CopyState::Resyncing,
@@ -112,14 +81,56 @@ impl Resource {
 
     /// True if a required copy durably has every write that was acknowledged without waiting for it.
     fn is_confirmed(&self, peer: PeerIndex) -> bool {
-        self.copies.members.required.contains(self.node_of(peer))
+        self.members.required.contains(self.node_of(peer))
             && self.is_synchronized(peer)
             && (!self.awaits_retirement(peer) || Mutant::CountBeforeConfirmation.active())
     }
 
     /// True while a write from before the peer became required is pending.
     pub(super) fn awaits_retirement(&self, peer: PeerIndex) -> bool {
-        let mut volumes = self.copies.volumes.iter().zip(self.copies.peers[peer].volumes.iter());
+        let mut volumes = self.volumes.iter().zip(self.peers[peer].volumes.iter());
         volumes.any(|(volume, at)| !volume.writes.is_retired_before(at.required_since))
+    }
+}
+
+impl Resource {
+    /// The report for the cluster manager, if it has changed since the last call. A two-copy resource has none.
+    pub fn take_copy_report(&mut self) -> Option<CopyReport> {
+        if !self.is_multi_copy() || std::mem::replace(&mut self.rules.copies_mut().report.is_current, true) {
+            return None;
+        }
+        let report =
+            Some(self.copy_report()).filter(|report| self.rules.copies().report.last.as_ref() != Some(report))?;
+        self.rules.copies_mut().report.last = Some(report.clone());
+        Some(report)
+    }
+
+    fn copy_report(&self) -> CopyReport {
+        let copies = self.rules.copies();
+        let mut report = CopyReport::default();
+        let Some(view) = &copies.view else { return report };
+        let stored = |volume: VolumeIndex| {
+            let (number, generation) =
+                (self.volumes[volume].settings.number.0, copies.volumes[volume].stored_generation?);
+            Some(view.generations.classify(number, &self.settings.node_name, generation))
+        };
+        report.view_number = view.number;
+        report.disk = copies.disk_fitness(&self.volumes);
+        report.reaches_minimum = copies.reaches_minimum(self.out.now, self.role, &self.connection, &self.peers);
+        report.stored_number = lowest_number(self.volumes.indices().map(stored));
+        let Some(period) = &copies.period else { return report };
+        report.primary_epoch = Some(period.epoch);
+        report.has_source = copies.source_node().is_some();
+        report.has_lost_source = period.source == Source::Lost;
+        report.is_gate_open = copies.is_gate_open(&self.lease);
+        report.needs_slot_merge = copies.needs_slot_merge();
+        for (name, _) in view.set.copies().filter(|(name, _)| *name != self.settings.node_name) {
+            let peer = node_id_of(view, name).and_then(|node| copies.peer_of(node));
+            report.peers.insert(
+                name.to_owned(),
+                peer.map(|peer| copies.peer_copy(&self.volumes, &self.peers[peer], peer)).unwrap_or_default(),
+            );
+        }
+        report
     }
 }

@@ -12,6 +12,7 @@ use super::diskless::SOURCE_WAIT;
 use super::link::is_consistent;
 use super::metadata::Change;
 use super::primary::{Comparisons, Retry};
+use super::state::MultiCopyState;
 use crate::control::refusal::StateRefusal;
 use crate::model::copies::{CopyGenerations, DiskFitness, DiskMatch};
 use crate::model::generation_id::GenerationId;
@@ -24,7 +25,7 @@ use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::state::View;
-use crate::replica::volume::Volume;
+use crate::replica::volume::{Volume, Volumes};
 
 /// A `Primary` command in progress.
 #[derive(Clone, Copy, Debug)]
@@ -56,34 +57,58 @@ pub(super) enum Source {
     Lost,
 }
 
+impl MultiCopyState {
+    pub(super) fn is_storing_promotion(&self) -> bool {
+        self.promotion.is_some_and(|promotion| promotion.storing.is_some())
+    }
+
+    fn check_promotion(&self, volumes: &Volumes, force: bool) -> Result<(), Refusal> {
+        let cause = if self.is_alone() {
+            let is_usable = |it: &Volume| it.has_disk() && (force || is_consistent(it.disk_state));
+            (!volumes.iter().all(is_usable)).then(|| "its disk is missing or Inconsistent".to_owned())
+        } else if self.members.is_diskless {
+            // It waits for a source as Primary.
+            self.configuration_problem(volumes)
+        } else {
+            let is_unfit = self.disk_fitness(volumes) != DiskFitness::Usable;
+            self.configuration_problem(volumes)
+                .or(is_unfit.then(|| "its disk is missing, Inconsistent, or not a current copy".to_owned()))
+        };
+        let Some(cause) = cause else { return Ok(()) };
+        let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, format!("this node cannot become Primary: {cause}"));
+        Err(refusal.next(format!("why {}", self.name)))
+    }
+}
+
 /// Promotion.
 impl Resource {
     pub(super) fn begin_multi_copy_promotion(&mut self, id: CommandId, force: bool) {
         if self.role == Role::Primary {
-            return self.reply_to_command(id, Ok(()));
+            return self.out.reply_to_command(id, Ok(()));
         }
-        if self.copies.promotion.is_some() || self.going_down {
+        if self.rules.copies().promotion.is_some() || self.going_down {
             let refusal =
                 Refusal::state(StateRefusal::InTransientState, "another role change is in progress; try again");
-            return self.reply_to_command(id, Err(refusal));
+            return self.out.reply_to_command(id, Err(refusal));
         }
-        self.copies.promotion = Some(Promotion { id, force, storing: None });
-    }
-
-    pub(super) fn is_storing_promotion(&self) -> bool {
-        self.copies.promotion.is_some_and(|promotion| promotion.storing.is_some())
+        self.rules.copies_mut().promotion = Some(Promotion { id, force, storing: None });
     }
 
     pub(super) fn settle_multi_copy_promotion(&mut self) {
-        let Some(promotion) = self.copies.promotion else { return };
-        let epoch = if self.copies.is_alone() { Some(0) } else { self.held_epoch() };
+        let copies = self.rules.copies();
+        let Some(promotion) = copies.promotion else { return };
+        let epoch = if copies.is_alone() { Some(0) } else { copies.held_epoch() };
         match (promotion.storing, epoch) {
             (None, None) => {}
             (None, Some(epoch)) => self.store_promotion(promotion, epoch),
             (Some(stored), _) if Some(stored) != epoch => {
                 self.cancel_stored_promotion("this node no longer holds the grant")
             }
-            (Some(_), _) if self.volumes.indices().any(|it| self.is_committing(it) || self.is_size_changing(it)) => {}
+            (Some(_), _)
+                if self.volumes.indices().any(|it| {
+                    copies.volumes[it].commits.is_committing()
+                        || copies.volumes[it].growth.is_size_changing(&self.volumes[it])
+                }) => {}
             (Some(epoch), _) => self.begin_period(promotion.id, epoch),
         }
     }
@@ -91,59 +116,42 @@ impl Resource {
     fn store_promotion(&mut self, promotion: Promotion, epoch: u64) {
         self.close_sessions_as_copy();
         if !self.volumes.indices().all(|volume| self.is_quiet(volume, None)) {
-            return self.copies.schedule.poll();
+            return self.rules.copies_mut().schedule.poll();
         }
-        if let Err(refusal) = self.check_multi_copy_promotion(promotion.force) {
+        if let Err(refusal) = self.rules.copies().check_promotion(&self.volumes, promotion.force) {
             return self.fail_multi_copy_promotion(refusal);
         }
-        self.copies.promotion = Some(Promotion { storing: Some(epoch), ..promotion });
+        self.rules.copies_mut().promotion = Some(Promotion { storing: Some(epoch), ..promotion });
         for volume in self.volumes.indices() {
-            let Some(own) = self.own_generation(volume) else { continue };
-            let generation = if self.copies.is_alone() {
+            let Some(own) = self.volumes[volume].own_generation() else { continue };
+            let generation = if self.rules.copies().is_alone() {
                 // The cluster refuses such a disk until an operator decides, and so never overwrites it silently.
                 GenerationId(own.0.wrapping_add(CopyGenerations::DIVERGED))
             } else {
                 self.prepare_primary_disk(volume);
-                self.current_generation(volume)
+                self.rules.copies().current_generation(&self.volumes[volume])
             };
             let change =
                 Change { generation: Some(generation.with_primary_flag(true)), disk: Some(DiskState::UpToDate) };
             self.commit_metadata(volume, change);
         }
-        self.note_copy_change();
+        self.rules.note_change(&mut self.out);
     }
 
     /// Closes the connection to the Primary whose copy this node is.
     pub(super) fn close_sessions_as_copy(&mut self) {
         for volume in self.volumes.indices() {
-            if let Some(session) = self.copies.volumes[volume].session {
-                self.close_session(session.peer, "this node takes over from the previous Primary");
+            if let Some(session) = self.rules.copies().volumes[volume].session {
+                self.close_session(session.peer(), "this node takes over from the previous Primary");
             }
         }
     }
 
-    fn check_multi_copy_promotion(&self, force: bool) -> Result<(), Refusal> {
-        let cause = if self.copies.is_alone() {
-            let is_usable = |it: &Volume| it.has_disk() && (force || is_consistent(it.disk_state));
-            (!self.volumes.iter().all(is_usable)).then(|| "its disk is missing or Inconsistent".to_owned())
-        } else if self.copies.members.is_diskless {
-            // It waits for a source as Primary.
-            self.configuration_problem()
-        } else {
-            let is_unfit = self.disk_fitness() != DiskFitness::Usable;
-            self.configuration_problem()
-                .or(is_unfit.then(|| "its disk is missing, Inconsistent, or not a current copy".to_owned()))
-        };
-        let Some(cause) = cause else { return Ok(()) };
-        let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, format!("this node cannot become Primary: {cause}"));
-        Err(refusal.next(format!("why {}", self.settings.name)))
-    }
-
     /// Gives the disk of the coming Primary its slots. A forced disk that the record does not know differs in every block.
     fn prepare_primary_disk(&mut self, volume: VolumeIndex) {
-        let found = self.classify_own(volume);
-        let merge_number = self.copies.view.as_ref().map_or(0, |view| view.generations.merge_number);
-        let view = self.copies.view.as_ref();
+        let found = self.rules.copies().classify_own(&self.volumes[volume]);
+        let merge_number = self.rules.copies().view.as_ref().map_or(0, |view| view.generations.merge_number);
+        let view = self.rules.copies().view.as_ref();
         let oldest = view.and_then(|view| view.generations.oldest.get(&self.settings.node_name)).copied().unwrap_or(0);
         let (must_merge, is_full) = match found {
             // A disk may have been reverted before it was promoted alone.
@@ -155,13 +163,19 @@ impl Resource {
         if found == Some(DiskMatch::Blank) {
             self.fit_blank_disk(volume);
         }
-        self.prepare_slots(volume, self.copies.members.copies, must_merge && !Mutant::SkipSlotMerge.active(), is_full);
+        self.prepare_slots(
+            volume,
+            self.rules.copies().members.copies,
+            must_merge && !Mutant::SkipSlotMerge.active(),
+            is_full,
+        );
     }
 
     /// Gives a new volume the size of the smallest disk that is known, unless that would cut off its contents.
     fn fit_blank_disk(&mut self, volume: VolumeIndex) {
+        let copies = self.rules.copies();
         let capacities =
-            self.copies.peers.iter().filter_map(|peer| peer.volumes[volume].status).map(|status| status.capacity);
+            copies.peers.iter().filter_map(|peer| peer.volumes[volume].status).map(|status| status.capacity);
         let state = &self.volumes[volume];
         let sectors = capacities.filter(|capacity| *capacity > 0).fold(state.device_sectors, u64::min);
         if state.store.contents_past_end(&self.disk_facts(volume).without_peers(), sectors).is_none() {
@@ -170,49 +184,49 @@ impl Resource {
     }
 
     fn begin_period(&mut self, id: CommandId, epoch: u64) {
-        let source = if self.copies.members.is_diskless {
+        let source = if self.rules.copies().members.is_diskless {
             Source::Choosing { until: self.out.now + SOURCE_WAIT }
         } else {
             Source::Local
         };
-        (self.copies.promotion, self.copies.period) = (None, Some(Period { epoch, source }));
+        (self.rules.copies_mut().promotion, self.rules.copies_mut().period) = (None, Some(Period { epoch, source }));
         self.lease.set_lacks_copies(true);
         for peer in self.peers.indices() {
-            self.copies.peers[peer].retry = Retry::default();
+            self.rules.copies_mut().peers[peer].retry = Retry::default();
             for volume in self.volumes.indices() {
                 self.assign_view(volume, peer, View { role: Role::Primary, ..self.view(volume, peer) });
             }
         }
         self.role = Role::Primary;
         for volume in self.volumes.indices() {
-            self.copies.volumes[volume].comparisons = Comparisons::default();
-            self.update_extent_limit(volume);
-            if !self.copies.is_alone() {
+            self.rules.copies_mut().volumes[volume].comparisons = Comparisons::default();
+            self.rules.copies_mut().update_extent_limit(&self.volumes[volume], volume);
+            if !self.rules.copies().is_alone() {
                 // The copy set may have changed while the metadata was written.
-                self.assign_slots(volume, self.copies.members.copies);
+                self.volumes[volume].assign_slots(&mut self.out, &self.settings, self.rules.copies().members.copies);
             }
         }
-        self.log(LogLevel::Info, "this node is Primary");
-        self.reply_to_command(id, Ok(()));
-        self.note_copy_change();
+        self.out.log(LogLevel::Info, "this node is Primary");
+        self.out.reply_to_command(id, Ok(()));
+        self.rules.note_change(&mut self.out);
     }
 
     /// Fails the promotion if its metadata is being written.
     pub(super) fn cancel_stored_promotion(&mut self, reason: &str) {
-        if self.is_storing_promotion() {
+        if self.rules.copies().is_storing_promotion() {
             let message = format!("this node cannot become Primary: {reason}");
             self.fail_multi_copy_promotion(Refusal::state(StateRefusal::InTransientState, message));
         }
     }
 
     pub(super) fn fail_multi_copy_promotion(&mut self, refusal: Refusal) {
-        let Some(promotion) = self.copies.promotion.take() else { return };
+        let Some(promotion) = self.rules.copies_mut().promotion.take() else { return };
         for volume in self.volumes.indices().filter(|_| promotion.storing.is_some()) {
-            self.copies.volumes[volume].commits.cancel();
+            self.rules.copies_mut().volumes[volume].commits.cancel();
             self.refresh_superblock(volume);
         }
-        self.reply_to_command(promotion.id, Err(refusal));
-        self.note_copy_change();
+        self.out.reply_to_command(promotion.id, Err(refusal));
+        self.rules.note_change(&mut self.out);
     }
 }
 
@@ -220,34 +234,38 @@ impl Resource {
 impl Resource {
     /// Stops serving for the rest of the period, because the Primary has no copy to read. The manager ends the tenure.
     pub(super) fn lose_source(&mut self, reason: &str) {
-        let Some(period) = self.copies.period.as_mut().filter(|period| period.source != Source::Lost) else { return };
+        let Some(period) = self.rules.copies_mut().period.as_mut().filter(|period| period.source != Source::Lost)
+        else {
+            return;
+        };
         period.source = Source::Lost;
-        self.log(LogLevel::Warn, format!("this node stops serving as Primary: {reason}"));
-        self.close_gate_if_needed();
+        self.out.log(LogLevel::Warn, format!("this node stops serving as Primary: {reason}"));
+        self.rules.copies().close_gate_if_needed(&mut self.lease);
         self.close_sessions(reason, |_, _| true);
-        self.note_copy_change();
+        self.rules.note_change(&mut self.out);
     }
 
     /// Closes the sessions that a demotion does not wait for. Returns true while held replies can still succeed.
     pub(in crate::replica) fn prepare_multi_copy_demotion(&mut self) -> bool {
-        self.close_sessions("this node is being demoted", |resource, peer| !resource.is_awaited(peer));
-        let may_open = self.source_node().is_some() && !self.lacks_quorum();
+        self.close_sessions("this node is being demoted", |copies, peer| !copies.is_awaited(peer));
+        let may_open = self.rules.copies().source_node().is_some() && !self.rules.copies().lacks_quorum();
         self.lease.gate().lacks_copies() && self.lease.has_held_replies() && may_open
     }
 
     /// Ends the period when this node has become Secondary. No write is pending.
     pub(in crate::replica) fn end_period(&mut self) {
-        self.copies.last_epoch = self.copies.period.take().map(|period| period.epoch);
+        self.rules.copies_mut().last_epoch = self.rules.copies_mut().period.take().map(|period| period.epoch);
         self.lease.set_lacks_copies(false);
         self.close_sessions("this node is being demoted", |_, _| true);
         for volume in self.volumes.indices() {
             self.volumes[volume].memory_marks = None;
-            let state = &mut self.copies.volumes[volume];
+            let state = &mut self.rules.copies_mut().volumes[volume];
             state.commits.cancel();
             state.verify.forget();
-            self.end_grow_with_period(volume);
+            // A resize can only be waiting for the Primary's own superblock, which the demotion writes.
+            self.rules.copies_mut().end_grow(&mut self.out, volume, Ok(()));
         }
-        self.copies.own_lag.on_synchronized(self.lease.held_until(self.out.now));
-        self.note_copy_change();
+        self.rules.copies_mut().own_lag.on_synchronized(self.lease.held_until(self.out.now));
+        self.rules.note_change(&mut self.out);
     }
 }

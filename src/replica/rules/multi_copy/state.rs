@@ -1,5 +1,5 @@
 //! The state of the multi-copy rules, as the resource, its volumes and its peers hold it. Each part is defined in the file
-//! that changes it. Under two-copy rules all of it stays empty.
+//! that changes it.
 
 use super::MultiCopyOptions;
 use super::copy::CopySession;
@@ -9,7 +9,7 @@ use super::lag::OwnLag;
 use super::locked_reads::LockedReads;
 use super::members::Members;
 use super::metadata::Commits;
-use super::primary::{Comparisons, Retry, Session};
+use super::primary::{Comparisons, PrimarySession, Retry};
 use super::received::ReceivedWrites;
 use super::remote_reads::RemoteReads;
 use super::report::ReportState;
@@ -18,17 +18,20 @@ use super::verify::Verify;
 use super::writes::PendingWrites;
 use crate::model::copies::GrantView;
 use crate::model::generation_id::GenerationId;
-use crate::model::ids::CommandId;
+use crate::model::ids::{CommandId, NodeId};
 use crate::model::time::{Instant, earlier};
 use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
-use crate::replica::settings::Settings;
+use crate::replica::settings::{PeerSettings, Settings};
 use crate::wire::copy_message::{NodeStatus, SessionTerms};
 
 /// The multi-copy state of a resource.
 #[derive(Debug)]
 pub(in crate::replica) struct MultiCopyState {
-    /// `None` under two-copy rules.
-    pub(super) options: Option<MultiCopyOptions>,
+    /// The resource's name, and this node's name and id, which never change.
+    pub(super) name: String,
+    pub(super) node_name: String,
+    pub(super) node_id: NodeId,
+    pub(super) options: MultiCopyOptions,
     /// The manager's latest view, and the same by node id.
     pub(super) view: Option<GrantView>,
     pub(super) members: Members,
@@ -51,8 +54,11 @@ pub(in crate::replica) struct MultiCopyState {
 }
 
 impl MultiCopyState {
-    pub(in crate::replica) fn new(options: Option<MultiCopyOptions>, settings: &Settings) -> Self {
+    pub(in crate::replica) fn new(options: MultiCopyOptions, settings: &Settings) -> Self {
         Self {
+            name: settings.name.clone(),
+            node_name: settings.node_name.clone(),
+            node_id: settings.node_id,
             options,
             view: None,
             members: Members::default(),
@@ -62,7 +68,7 @@ impl MultiCopyState {
             period: None,
             last_epoch: None,
             volumes: settings.volumes.iter().map(|_| CopyVolume::default()).collect(),
-            peers: settings.peers.iter().map(|_| CopyPeer::new(settings.volumes.len())).collect(),
+            peers: settings.peers.iter().map(|peer| CopyPeer::new(peer, settings.volumes.len())).collect(),
             remote_reads: RemoteReads::default(),
             locked_reads: LockedReads::default(),
             report: ReportState::default(),
@@ -72,11 +78,17 @@ impl MultiCopyState {
     }
 
     pub(super) fn is_alone(&self) -> bool {
-        self.options.as_ref().is_some_and(|options| options.is_alone)
+        self.options.is_alone
     }
 
     pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
         self.schedule.wake_at
+    }
+
+    /// The node whose bitmap slot counts towards the peer.
+    pub(in crate::replica) fn slot_node(&self, volume: VolumeIndex, peer: PeerIndex) -> NodeId {
+        let session = self.volumes[volume].session.as_ref().filter(|session| session.peer() == peer);
+        session.map_or_else(|| self.node_of(peer), |session| session.terms().source)
     }
 
     /// Keeps later views from starting connections.
@@ -86,13 +98,12 @@ impl MultiCopyState {
 
     /// Whether a verify or repair of the volume is running, and whether there are findings.
     pub(in crate::replica) fn verify_condition(&self, volume: VolumeIndex) -> (bool, bool) {
-        let verify = &self.volumes[volume].verify;
-        (verify.is_running() || verify.repair.is_some(), !verify.findings.is_empty())
+        self.volumes[volume].verify.condition()
     }
 
     /// When a verify of every block of the volume last ended.
     pub(in crate::replica) fn verified_at(&self, volume: VolumeIndex) -> Option<Instant> {
-        self.volumes[volume].verify.completed_at
+        self.volumes[volume].verify.completed_at()
     }
 }
 
@@ -150,6 +161,9 @@ pub(super) struct CopyVolume {
 /// The multi-copy state of a peer.
 #[derive(Debug)]
 pub(super) struct CopyPeer {
+    /// A peer with another name or node id gets a new state.
+    pub(super) name: String,
+    pub(super) node_id: NodeId,
     /// True if the view lists a host with this peer's name and node id.
     pub(super) is_member: bool,
     /// The role in the peer's last `Status`.
@@ -164,8 +178,10 @@ pub(super) struct CopyPeer {
 }
 
 impl CopyPeer {
-    pub(super) fn new(volumes: usize) -> Self {
+    pub(super) fn new(settings: &PeerSettings, volumes: usize) -> Self {
         Self {
+            name: settings.name.clone(),
+            node_id: settings.node_id,
             is_member: false,
             is_primary: false,
             retry: Retry::default(),
@@ -186,7 +202,7 @@ pub(super) struct CopyPeerVolume {
     /// The peer's `BeginSession`, until this node can act on it.
     pub(super) offer: Option<SessionTerms>,
     /// The session in which this node is the Primary.
-    pub(super) session: Option<Session>,
+    pub(super) session: Option<PrimarySession>,
     pub(super) transfers: Transfers,
     /// The number of the first write after the last session that mirrored writes.
     pub(super) ended_at: u64,

@@ -5,15 +5,16 @@
 
 use super::copy::CopyStage;
 use super::primary::Stage;
-use crate::model::ids::NodeId;
+use super::state::MultiCopyState;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::rules::Rules;
 use crate::replica::settings::ResyncSettings;
 use crate::replica::state::View;
 
 /// The rate of a catch-up, for which clients wait: 8 MiB in flight from the first tick on, and no practical limit.
-const CATCH_UP_RATE: ResyncSettings = ResyncSettings {
+pub(in crate::replica) const CATCH_UP_RATE: ResyncSettings = ResyncSettings {
     rate_kib: 81_920,
     plan_ahead: 20,
     delay_target: 10,
@@ -22,6 +23,14 @@ const CATCH_UP_RATE: ResyncSettings = ResyncSettings {
     min_rate_kib: 0,
 };
 
+impl MultiCopyState {
+    /// True if the session with the peer resyncs a required copy, on either side.
+    pub(in crate::replica) fn is_catch_up(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+        self.session(volume, peer).is_some_and(|session| session.terms().is_required)
+            || self.volumes[volume].session.as_ref().is_some_and(|it| it.peer() == peer && it.terms().is_required)
+    }
+}
+
 impl Resource {
     /// Stores and logs the state of a volume with a peer, apart from the local disk's. It has no other effect.
     pub(in crate::replica) fn assign_view(&mut self, volume: VolumeIndex, peer: PeerIndex, new: View) {
@@ -29,14 +38,14 @@ impl Resource {
         if old == new {
             return;
         }
-        self.log_change(volume, peer, old, new);
+        self.volumes[volume].log_change(&mut self.out, &self.peers[peer], old, new);
         let left = self.bits_left(volume, peer);
         (self.role, self.peers[peer].role) = (new.role, new.peer);
         let at = &mut self.peers[peer].volumes[volume];
         at.conn = new.conn.max(ConnectionState::WfReportParams);
         (at.pdsk, at.user_isp, at.peer_isp, at.aftr_isp) = (new.pdsk, new.user_isp, new.peer_isp, new.aftr_isp);
         at.resync.on_state_change(self.out.now, old.conn, new.conn, left);
-        self.note_copy_change();
+        self.rules.note_change(&mut self.out);
     }
 
     /// Sets a connection state below Connected for all volumes.
@@ -46,22 +55,25 @@ impl Resource {
         for (volume, old) in self.volumes.indices().zip(before) {
             let at = &mut self.peers[peer].volumes[volume];
             (at.conn, at.pdsk, at.peer_isp) = (ConnectionState::WfReportParams, DiskState::Unknown, false);
-            self.log_change(volume, peer, old, self.view(volume, peer));
+            let new = self.view(volume, peer);
+            self.volumes[volume].log_change(&mut self.out, &self.peers[peer], old, new);
         }
     }
 
     /// Derives the state of a volume with a connected peer.
     pub(super) fn refresh_view(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         use ConnectionState as C;
-        if !self.is_linked(peer) {
+        let copies = self.rules.copies();
+        if !self.peers[peer].is_linked() {
             return;
         }
-        let (old, state) = (self.view(volume, peer), &self.copies.peers[peer]);
-        let (status, stage) = (state.volumes[volume].status, self.session(volume, peer).map(|session| session.stage));
+        let (old, state) = (self.view(volume, peer), &copies.peers[peer]);
+        let (status, stage) =
+            (state.volumes[volume].status, copies.session(volume, peer).map(|session| session.stage()));
         let is_source = stage == Some(Stage::Resyncing);
-        let is_target = self.is_copy_of(volume, peer) && self.copy_stage(volume) == Some(CopyStage::Resyncing);
+        let is_target = copies.is_copy_of(volume, peer) && copies.copy_stage(volume) == Some(CopyStage::Resyncing);
         let peer_isp = (is_source || is_target) && status.is_some_and(|status| status.is_paused);
-        let is_paused = (old.user_isp || old.aftr_isp || peer_isp) && !self.is_catch_up(volume, peer);
+        let is_paused = (old.user_isp || old.aftr_isp || peer_isp) && !copies.is_catch_up(volume, peer);
         let conn = match (is_source, is_target, is_paused) {
             (true, _, false) => C::SyncSource,
             (true, _, true) => C::PausedSyncS,
@@ -71,7 +83,7 @@ impl Resource {
         };
         let pdsk = match status {
             None => DiskState::Unknown,
-            Some(_) if stage == Some(Stage::Synchronized) && self.is_awaited(peer) => DiskState::UpToDate,
+            Some(_) if stage == Some(Stage::Synchronized) && copies.is_awaited(peer) => DiskState::UpToDate,
             Some(status) if self.role == Role::Primary => status.disk.min(DiskState::Outdated),
             Some(status) => status.disk,
         };
@@ -83,31 +95,12 @@ impl Resource {
         self.assign_view(volume, peer, View { peer: role, conn, pdsk, peer_isp, ..old });
     }
 
-    /// True if the session with the peer resyncs a required copy, on either side.
-    pub(in crate::replica) fn is_catch_up(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        self.session(volume, peer).is_some_and(|session| session.terms.is_required)
-            || self.copies.volumes[volume].session.as_ref().is_some_and(|it| it.peer == peer && it.terms.is_required)
-    }
-
-    /// The local rate settings for a resync with the peer.
-    pub(in crate::replica) fn session_rate(&self, volume: VolumeIndex, peer: PeerIndex) -> ResyncSettings {
-        if self.is_catch_up(volume, peer) { CATCH_UP_RATE } else { self.volumes[volume].settings.resync }
-    }
-
-    /// The node whose bitmap slot counts towards the peer. For a copy, that is its Primary's source.
-    pub(in crate::replica) fn slot_node(&self, volume: VolumeIndex, peer: PeerIndex) -> NodeId {
-        let session = self.copies.volumes[volume].session.as_ref().filter(|session| session.peer == peer);
-        session.map_or_else(|| self.node_of(peer), |session| session.terms.source)
-    }
-
     /// The peer to show where there is room for one: that of a pair, and otherwise the copy in the worst state.
     pub(in crate::replica) fn worst_peer(&self, volume: VolumeIndex) -> Option<PeerIndex> {
-        if !self.is_multi_copy() {
-            return self.sole_peer();
-        }
+        let Rules::MultiCopy(copies) = &self.rules else { return self.sole_peer() };
         let is_copy = |peer: &PeerIndex| {
-            self.copies.view.is_none()
-                || self.copies.peers[*peer].is_member && self.copies.members.others.contains(self.node_of(*peer))
+            copies.view.is_none()
+                || copies.peers[*peer].is_member && copies.members.others.contains(copies.node_of(*peer))
         };
         self.peers.indices().filter(is_copy).min_by_key(|peer| {
             let (view, left) = (self.view(volume, *peer), self.bits_left(volume, *peer));

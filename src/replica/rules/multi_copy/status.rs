@@ -4,6 +4,7 @@ use super::copy::CopyStage;
 use super::members::{names_of, node_id_of};
 use super::primary::{Obstacle, Readiness};
 use super::role::Source;
+use super::state::MultiCopyState;
 use crate::control::copies::{CopyDetail, CopyStatus};
 use crate::model::copies::{CopyFault, CopyHost, CopyState, DiskFitness, GrantView};
 use crate::model::ids::NodeId;
@@ -12,7 +13,10 @@ use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::index::PeerIndex;
 use crate::replica::node_set::NodeSet;
+use crate::replica::peer::Peer;
 use crate::replica::resync::progress::BLOCK_KIB;
+use crate::replica::rules::Rules;
+use crate::replica::volume::Volumes;
 
 const RESYNCING: &str = "it is being resynced";
 const OFFLINE: &str = "the cluster has lost this node";
@@ -31,57 +35,104 @@ impl Obstacle {
     }
 }
 
-impl Resource {
-    /// The copies of a multi-copy resource as this node knows them at `now`. `None` under two-copy rules.
-    #[must_use]
-    pub fn copy_status(&self, now: Instant) -> Option<CopyStatus> {
-        self.copies.options.as_ref()?;
-        let has_shared_slot =
-            self.volumes.iter().filter_map(|volume| volume.disk.as_ref()).any(|disk| disk.bitmap.is_shared());
-        let problem = self.configuration_problem().or_else(|| self.copies.handler_failure.clone());
-        let (node, is_alone) = (self.settings.node_name.clone(), self.copies.is_alone());
-        let status = CopyStatus { node, is_alone, has_shared_slot, problem, ..CopyStatus::default() };
-        let Some(view) = &self.copies.view else { return Some(status) };
-        let site = view.holder.as_ref().and_then(|holder| view.set.site_of(holder)).unwrap_or(view.set.site);
-        let session_source =
-            self.copies.volumes.iter().find_map(|volume| volume.session).map(|session| session.terms.source);
-        let awaited = if self.role == Role::Primary { self.awaited_copies() } else { NodeSet::EMPTY };
-        Some(CopyStatus {
-            primary: view.holder.clone(),
-            source: self.source_node().or(session_source).and_then(|node| names_of(view, NodeSet::of(node)).pop()),
-            minimum: view.set.minimum(site),
-            lacks_quorum: view.lacks_quorum,
-            awaited: names_of(view, awaited),
-            copies: view.set.hosts.iter().map(|(name, host)| self.copy_detail(now, view, (name, host), site)).collect(),
-            verify: self.volumes.indices().filter_map(|volume| self.verify_status(volume)).collect(),
-            ..status
-        })
-    }
-
+impl MultiCopyState {
     /// Why this node can be neither Primary nor a copy, whatever the state of its disk.
-    pub(super) fn configuration_problem(&self) -> Option<String> {
-        let own = self.settings.node_id;
-        let Some(view) = &self.copies.view else {
-            let problem = match self.copies.is_alone() {
+    pub(super) fn configuration_problem(&self, volumes: &Volumes) -> Option<String> {
+        let own = self.node_id;
+        let Some(view) = &self.view else {
+            let problem = match self.is_alone() {
                 true => "this node runs without the cluster, and replicates to no other copy",
                 false => "the cluster has no record of this resource's copies yet",
             };
             return Some(problem.into());
         };
-        let has_disk = self.volumes.iter().any(|volume| volume.disk_state != DiskState::Diskless);
-        match node_id_of(view, &self.settings.node_name) {
+        let has_disk = volumes.iter().any(|volume| volume.disk_state != DiskState::Diskless);
+        match node_id_of(view, &self.node_name) {
             None => Some("the cluster does not list this node as a host of the resource".into()),
             Some(listed) if listed != own => {
                 Some(format!("this node has node-id {own} in its configuration, and {listed} in the cluster"))
             }
-            _ if self.copies.members.is_diskless && has_disk => {
+            _ if self.members.is_diskless && has_disk => {
                 Some("the cluster lists this node as diskless, but it has a disk".into())
             }
             _ => None,
         }
     }
 
+    /// `None` while there is no Primary to be synchronized with.
+    fn is_own_copy_synchronized(&self) -> Option<bool> {
+        if let Some(period) = &self.period {
+            return Some(period.source == Source::Local);
+        }
+        self.view.as_ref()?.holder.as_ref()?;
+        Some(self.volumes.indices().all(|volume| self.copy_stage(volume) == Some(CopyStage::Synchronized)))
+    }
+
+    fn own_reason(&self, volumes: &Volumes) -> Option<&'static str> {
+        let has_session = self.volumes.indices().any(|volume| self.copy_stage(volume).is_some());
+        match self.disk_fitness(volumes) {
+            DiskFitness::Missing => Some(Obstacle::NoDisk.text()),
+            _ if has_session => (self.is_own_copy_synchronized() == Some(false)).then_some(RESYNCING),
+            DiskFitness::Foreign => Some(Obstacle::Foreign.text()),
+            DiskFitness::NeedsFullResync => Some(Obstacle::Incomplete.text()),
+            _ => (self.is_own_copy_synchronized() == Some(false)).then_some("the Primary does not replicate to it"),
+        }
+    }
+
+    fn peer_reason(&self, volumes: &Volumes, remote: &Peer, peer: PeerIndex) -> Option<&'static str> {
+        let obstacle = |volume| {
+            if let Readiness::Unusable(obstacle) = self.readiness(&volumes[volume], volume, peer) {
+                Some(obstacle)
+            } else {
+                None
+            }
+        };
+        match self.copy_state(volumes, remote, peer) {
+            CopyState::Synchronized => None,
+            _ if self.members.offline.contains(self.node_of(peer)) => Some(OFFLINE),
+            CopyState::Disconnected => {
+                Some(remote.connection.probation.fault().map_or("it is not connected to the Primary", CopyFault::text))
+            }
+            CopyState::Unusable => self.volumes.indices().find_map(obstacle).map(Obstacle::text),
+            CopyState::Resyncing => Some(RESYNCING),
+            _ => Some("its resync has not begun"),
+        }
+    }
+}
+
+impl Resource {
+    /// The copies of a multi-copy resource as this node knows them at `now`. `None` under two-copy rules.
+    #[must_use]
+    pub fn copy_status(&self, now: Instant) -> Option<CopyStatus> {
+        let Rules::MultiCopy(copies) = &self.rules else { return None };
+        let has_shared_slot =
+            self.volumes.iter().filter_map(|volume| volume.disk.as_ref()).any(|disk| disk.bitmap.is_shared());
+        let problem = copies.configuration_problem(&self.volumes).or_else(|| copies.handler_failure.clone());
+        let (node, is_alone) = (self.settings.node_name.clone(), copies.is_alone());
+        let status = CopyStatus { node, is_alone, has_shared_slot, problem, ..CopyStatus::default() };
+        let Some(view) = &copies.view else { return Some(status) };
+        let site = view.holder.as_ref().and_then(|holder| view.set.site_of(holder)).unwrap_or(view.set.site);
+        let session_source =
+            copies.volumes.iter().find_map(|volume| volume.session).map(|session| session.terms().source);
+        let awaited = if self.role == Role::Primary { copies.awaited_copies() } else { NodeSet::EMPTY };
+        Some(CopyStatus {
+            primary: view.holder.clone(),
+            source: copies.source_node().or(session_source).and_then(|node| names_of(view, NodeSet::of(node)).pop()),
+            minimum: view.set.minimum(site),
+            lacks_quorum: view.lacks_quorum,
+            awaited: names_of(view, awaited),
+            copies: view.set.hosts.iter().map(|(name, host)| self.copy_detail(now, view, (name, host), site)).collect(),
+            verify: self
+                .volumes
+                .indices()
+                .filter_map(|volume| copies.verify_status(&self.volumes[volume], volume))
+                .collect(),
+            ..status
+        })
+    }
+
     fn copy_detail(&self, now: Instant, view: &GrantView, (name, host): (&String, &CopyHost), site: u8) -> CopyDetail {
+        let copies = self.rules.copies();
         let detail = CopyDetail {
             node: name.clone(),
             site: host.site,
@@ -93,13 +144,17 @@ impl Resource {
         };
         let Some(node) = NodeId::new(host.node_id).filter(|_| !host.is_diskless) else { return detail };
         let marked_kib = self.volumes.iter().map(|volume| volume.bits_left(node) * BLOCK_KIB).sum();
-        let (is_synchronized, lag, reason) = match self.peer_of(node) {
-            _ if *name == self.settings.node_name => {
-                (self.is_own_copy_synchronized(), self.own_lag(now), self.own_reason())
-            }
-            Some(peer) if self.role == Role::Primary => {
-                (Some(self.is_synchronized(peer)), self.peer_lag(peer, now), self.peer_reason(peer))
-            }
+        let (is_synchronized, lag, reason) = match copies.peer_of(node) {
+            _ if *name == self.settings.node_name => (
+                copies.is_own_copy_synchronized(),
+                copies.own_lag(self.role, &self.lease, now),
+                copies.own_reason(&self.volumes),
+            ),
+            Some(peer) if self.role == Role::Primary => (
+                Some(copies.is_synchronized(peer)),
+                copies.peer_lag(&self.volumes, &self.peers[peer], peer, now),
+                copies.peer_reason(&self.volumes, &self.peers[peer], peer),
+            ),
             Some(_) => (None, None, detail.is_offline.then_some(OFFLINE)),
             None => {
                 let reason = "this node's configuration lacks that host, or gives it another node-id";
@@ -108,7 +163,7 @@ impl Resource {
         };
         let lag_ms = lag.map(|lag| lag.as_millis() as u64);
         let is_resyncing = reason == Some(RESYNCING);
-        let fault = self.peer_of(node).and_then(|peer| self.peers[peer].connection.probation.fault());
+        let fault = copies.peer_of(node).and_then(|peer| self.peers[peer].connection.probation.fault());
         CopyDetail {
             marked_kib,
             fault,
@@ -117,46 +172,6 @@ impl Resource {
             lag_ms,
             reason: reason.map(str::to_owned),
             ..detail
-        }
-    }
-
-    /// `None` while there is no Primary to be synchronized with.
-    fn is_own_copy_synchronized(&self) -> Option<bool> {
-        if let Some(period) = &self.copies.period {
-            return Some(period.source == Source::Local);
-        }
-        self.copies.view.as_ref()?.holder.as_ref()?;
-        Some(self.volumes.indices().all(|volume| self.copy_stage(volume) == Some(CopyStage::Synchronized)))
-    }
-
-    fn own_reason(&self) -> Option<&'static str> {
-        let has_session = self.volumes.indices().any(|volume| self.copy_stage(volume).is_some());
-        match self.disk_fitness() {
-            DiskFitness::Missing => Some(Obstacle::NoDisk.text()),
-            _ if has_session => (self.is_own_copy_synchronized() == Some(false)).then_some(RESYNCING),
-            DiskFitness::Foreign => Some(Obstacle::Foreign.text()),
-            DiskFitness::NeedsFullResync => Some(Obstacle::Incomplete.text()),
-            _ => (self.is_own_copy_synchronized() == Some(false)).then_some("the Primary does not replicate to it"),
-        }
-    }
-
-    fn peer_reason(&self, peer: PeerIndex) -> Option<&'static str> {
-        let obstacle = |volume| {
-            if let Readiness::Unusable(obstacle) = self.readiness(volume, peer) { Some(obstacle) } else { None }
-        };
-        match self.copy_state(peer) {
-            CopyState::Synchronized => None,
-            _ if self.copies.members.offline.contains(self.node_of(peer)) => Some(OFFLINE),
-            CopyState::Disconnected => Some(
-                self.peers[peer]
-                    .connection
-                    .probation
-                    .fault()
-                    .map_or("it is not connected to the Primary", CopyFault::text),
-            ),
-            CopyState::Unusable => self.volumes.indices().find_map(obstacle).map(Obstacle::text),
-            CopyState::Resyncing => Some(RESYNCING),
-            _ => Some("its resync has not begun"),
         }
     }
 }

@@ -10,18 +10,22 @@
 //! Invariants: a verify sets no bit, because that would close the reply gate. Its findings last only while every compared
 //! copy keeps its session: a resync may overwrite a copy of the majority.
 
+mod repair;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::repair::Repair;
+use super::context::Context;
 use super::findings::{DIGEST_BYTES, Findings, digests_of};
-use super::locked_reads::{LockedRead, Purpose};
+use super::locked_reads::{LockedRead, LockedReads, Purpose};
 use super::members::names_of;
 use super::messages::{Unexpected, expect_that};
 use super::primary::Stage;
-use super::repair::Repair;
+use super::state::MultiCopyState;
 use crate::control::copies::VerifyStatus;
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::model::ids::{NodeId, SocketId};
@@ -33,7 +37,9 @@ use crate::replica::admin::handler::Handler;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::node_set::NodeSet;
+use crate::replica::output::Output;
 use crate::replica::resync::progress::BLOCK_KIB;
+use crate::replica::volume::Volume;
 use crate::wire::copy_message::CopyMessage;
 
 /// The blocks that are compared at once: 256 KiB. Writes to them wait for one read.
@@ -50,13 +56,13 @@ const SERVED_MAX: usize = 1 << 16;
 pub(super) struct Verify {
     run: Option<Run>,
     /// The copies of the running or last verify. Empty if there was none in this period.
-    pub(super) compared: NodeSet,
-    pub(super) findings: Findings,
+    compared: NodeSet,
+    findings: Findings,
     done_percent: u8,
-    pub(super) error: Option<String>,
-    pub(super) repair: Option<Repair>,
+    error: Option<String>,
+    repair: Option<Repair>,
     /// When a verify of every block last ended.
-    pub(super) completed_at: Option<Instant>,
+    completed_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -77,6 +83,15 @@ struct Chunk {
 }
 
 impl Verify {
+    pub(super) fn completed_at(&self) -> Option<Instant> {
+        self.completed_at
+    }
+
+    /// Whether a verify or a repair is running, and whether there are findings.
+    pub(super) fn condition(&self) -> (bool, bool) {
+        (self.is_running() || self.repair.is_some(), !self.findings.is_empty())
+    }
+
     pub(super) fn is_running(&self) -> bool {
         self.run.is_some()
     }
@@ -85,24 +100,30 @@ impl Verify {
     pub(super) fn forget(&mut self) {
         *self = Self { completed_at: self.completed_at, ..Self::default() };
     }
+
+    fn stop(&mut self, out: &mut Output, volume: &Volume, error: String) {
+        out.log(LogLevel::Warn, format!("volume {}: verify: {error}", volume.settings.number));
+        (self.run, self.error) = (None, Some(error));
+    }
 }
 
-/// The Primary's part.
-impl Resource {
+impl MultiCopyState {
     /// Starts a verify of the sectors `start..stop`. If one runs and there is no `start`, only its end changes.
-    pub(super) fn begin_verify_of_copies(
+    pub(super) fn begin_verify(
         &mut self,
+        now: Instant,
+        local: &Volume,
         volume: VolumeIndex,
         start: Option<u64>,
         stop: Option<u64>,
     ) -> Result<(), Refusal> {
         self.require_serving_primary()?;
-        let (name, members, blocks) = (&self.settings.name, self.copies.members, self.blocks(volume));
+        let (name, members, blocks) = (&self.name, self.members, local.blocks());
         let end = stop.map_or(blocks, |stop| stop.div_ceil(BLOCK_SECTORS).min(blocks));
-        let own = members.copies & NodeSet::of(self.settings.node_id);
+        let own = members.copies & NodeSet::of(self.node_id);
         let compared =
             own | self.copies_at(Stage::Synchronized).iter().filter(|node| members.is_awaited(*node)).collect();
-        let verify = &mut self.copies.volumes[volume].verify;
+        let verify = &mut self.volumes[volume].verify;
         if let Some(run) = verify.run.as_mut().filter(|_| start.is_none()) {
             run.blocks.end = end.max(run.next);
             return Ok(());
@@ -115,30 +136,133 @@ impl Resource {
             return Err(Refusal::state(StateRefusal::NeedConnection, message).next(format!("wait-sync {name}")));
         }
         let first = start.map_or(0, |start| start / BLOCK_SECTORS).min(end);
-        let run = Run { blocks: first..end, next: first, next_at: self.out.now, chunks: BTreeMap::new() };
+        let run = Run { blocks: first..end, next: first, next_at: now, chunks: BTreeMap::new() };
         *verify = Verify { run: Some(run), compared, completed_at: verify.completed_at, ..Verify::default() };
         Ok(())
     }
 
+    pub(super) fn on_own_blocks_read(
+        &mut self,
+        out: &mut Output,
+        local: &Volume,
+        volume: VolumeIndex,
+        id: u64,
+        data: Option<&[u8]>,
+    ) {
+        self.on_digests(out, local, volume, self.node_id, id, data.map(digests_of).unwrap_or_default());
+        self.note_change(out);
+    }
+
+    /// Takes one node's digests of a chunk. Those for a verify that has ended are dropped.
+    pub(super) fn on_digests(
+        &mut self,
+        out: &mut Output,
+        local: &Volume,
+        volume: VolumeIndex,
+        node: NodeId,
+        id: u64,
+        digests: Bytes,
+    ) {
+        let verify = &mut self.volumes[volume].verify;
+        let Some(run) = verify.run.as_mut().filter(|_| verify.compared.contains(node)) else { return };
+        let Some(chunk) = run.chunks.get_mut(&id).filter(|it| it.digests.iter().all(|(from, _)| *from != node)) else {
+            return;
+        };
+        if digests.len() != (chunk.blocks.end - chunk.blocks.start) as usize * DIGEST_BYTES {
+            let name = self.view.as_ref().map(|view| names_of(view, NodeSet::of(node)).concat()).unwrap_or_default();
+            return verify.stop(out, local, format!("the copy on {name} could not be read"));
+        }
+        chunk.digests.push((node, digests));
+        if chunk.digests.len() == verify.compared.len()
+            && let Some(chunk) = run.chunks.remove(&id)
+        {
+            verify.findings.add(chunk.blocks, &chunk.digests);
+        }
+        if verify.findings.is_full() {
+            verify.stop(out, local, "too many blocks differ; invalidate the copy that is outvoted".into());
+        }
+    }
+
+    /// Ends the verify and the repair, and drops the findings, if the peer whose session has ended was compared.
+    pub(super) fn drop_findings_with(
+        &mut self,
+        out: &mut Output,
+        local: &Volume,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+    ) {
+        let node = self.node_of(peer);
+        let verify = &mut self.volumes[volume].verify;
+        if !verify.compared.contains(node)
+            || !verify.is_running() && verify.findings.is_empty() && verify.repair.is_none()
+        {
+            return;
+        }
+        verify.findings = Findings::default();
+        let error = format!("the connection to {} was lost; run verify again", self.peers[peer].name);
+        verify.end_majority_repair(out, Err(Refusal::state(StateRefusal::NeedConnection, error.clone())));
+        verify.stop(out, local, error);
+    }
+
+    pub(super) fn verify_status(&self, local: &Volume, volume: VolumeIndex) -> Option<VerifyStatus> {
+        let (verify, view) = (&self.volumes[volume].verify, self.view.as_ref()?);
+        let outvoted =
+            |node| Some((names_of(view, NodeSet::of(node)).pop()?, verify.findings.outvoted_blocks(node) * BLOCK_KIB));
+        (!verify.compared.is_empty()).then(|| VerifyStatus {
+            volume: local.settings.number.0,
+            is_running: verify.is_running(),
+            done_percent: verify.done_percent,
+            compared: names_of(view, verify.compared),
+            outvoted_kib: verify.compared.iter().filter_map(outvoted).filter(|(_, kib)| *kib > 0).collect(),
+            undecided_kib: verify.findings.undecided_blocks() * BLOCK_KIB,
+            error: verify.error.clone(),
+        })
+    }
+}
+
+impl LockedReads {
+    pub(super) fn on_digest_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        request: u64,
+        blocks: Range<u64>,
+    ) -> Result<(), Unexpected> {
+        let socket = cx.peers[peer].link().ok_or(Unexpected)?.data_socket();
+        expect_that(blocks.end <= cx.volumes[volume].blocks() && blocks.end - blocks.start <= CHUNK_BLOCKS)?;
+        expect_that(self.len() < SERVED_MAX)?;
+        self.begin(cx.ready, &mut cx.volumes[volume], volume, &blocks, Purpose::Serve { peer, socket, request });
+        Ok(())
+    }
+}
+
+/// The Primary's part.
+impl Resource {
     pub(super) fn settle_verify(&mut self, volume: VolumeIndex) {
+        let copies = self.rules.copies_mut();
         let (now, rate_kib) = (self.out.now, self.volumes[volume].settings.resync.max_rate_kib);
         let interval = Duration::from_secs(CHUNK_BLOCKS * BLOCK_KIB).checked_div(rate_kib).unwrap_or_default();
-        let Some(mut run) = self.copies.volumes[volume].verify.run.take() else { return };
-        while run.next < run.blocks.end
-            && run.chunks.len() < CHUNKS_MAX
-            && self.copies.schedule.is_reached(now, run.next_at)
+        let Some(mut run) = copies.volumes[volume].verify.run.take() else { return };
+        while run.next < run.blocks.end && run.chunks.len() < CHUNKS_MAX && copies.schedule.is_reached(now, run.next_at)
         {
             let blocks = run.next..run.blocks.end.min(run.next + CHUNK_BLOCKS);
             // A late timer may be made up for, but only by the chunks that fit in flight.
             (run.next, run.next_at) =
                 (blocks.end, run.next_at.max(now.before(interval * CHUNKS_MAX as u32)) + interval);
             run.chunks.insert(
-                self.begin_locked_read(volume, &blocks, Purpose::Compare),
+                copies.locked_reads.begin(
+                    &mut self.ready,
+                    &mut self.volumes[volume],
+                    volume,
+                    &blocks,
+                    Purpose::Compare,
+                ),
                 Chunk { blocks, digests: Vec::new() },
             );
         }
         let done = run.chunks.values().next().map_or(run.next, |chunk| chunk.blocks.start) - run.blocks.start;
-        let verify = &mut self.copies.volumes[volume].verify;
+        let verify = &mut copies.volumes[volume].verify;
         verify.done_percent = (100 * done).checked_div(run.blocks.end - run.blocks.start).unwrap_or(100) as u8;
         if run.chunks.is_empty() && run.next >= run.blocks.end {
             self.finish_verify_of_copies(volume, &run.blocks);
@@ -148,93 +272,29 @@ impl Resource {
     }
 
     fn finish_verify_of_copies(&mut self, volume: VolumeIndex, blocks: &Range<u64>) {
-        let (is_whole, number) = (*blocks == (0..self.blocks(volume)), self.volumes[volume].settings.number);
-        let verify = &mut self.copies.volumes[volume].verify;
+        let (is_whole, number) = (*blocks == (0..self.volumes[volume].blocks()), self.volumes[volume].settings.number);
+        let verify = &mut self.rules.copies_mut().volumes[volume].verify;
         verify.completed_at = is_whole.then_some(self.out.now).or(verify.completed_at);
         if verify.findings.is_empty() {
-            return self.log(LogLevel::Info, format!("volume {number}: verify done, the copies are equal"));
+            return self.out.log(LogLevel::Info, format!("volume {number}: verify done, the copies are equal"));
         }
-        self.log(LogLevel::Warn, format!("volume {number}: verify done, the copies differ"));
-        self.run_handler(Handler::OutOfSync, Some(volume), None);
+        self.out.log(LogLevel::Warn, format!("volume {number}: verify done, the copies differ"));
+        self.commands.run_handler(&mut self.out, &self.settings, Handler::OutOfSync, Some(volume), None);
     }
 
     /// Sends the requests for a chunk whose range is locked, and reads it locally.
     pub(super) fn request_digests(&mut self, id: u64, read: LockedRead) {
-        let verify = &self.copies.volumes[read.volume].verify;
+        let verify = &self.rules.copies().volumes[read.volume].verify;
         let Some(blocks) = verify.run.as_ref().and_then(|run| run.chunks.get(&id)).map(|chunk| chunk.blocks.clone())
         else {
             return self.end_locked_read(id, None);
         };
         for node in verify.compared.iter() {
-            if let Some(peer) = self.peer_of(node) {
+            if let Some(peer) = self.rules.copies().peer_of(node) {
                 self.send_copy_message(read.volume, peer, CopyMessage::DigestRequest { id, blocks: blocks.clone() });
             }
         }
         self.read_locked_range(id, read);
-    }
-
-    pub(super) fn on_own_blocks_read(&mut self, volume: VolumeIndex, id: u64, data: Option<&[u8]>) {
-        self.on_digests(volume, self.settings.node_id, id, data.map(digests_of).unwrap_or_default());
-        self.note_copy_change();
-    }
-
-    /// Takes one node's digests of a chunk. Those for a verify that has ended are dropped.
-    pub(super) fn on_digests(&mut self, volume: VolumeIndex, node: NodeId, id: u64, digests: Bytes) {
-        let verify = &mut self.copies.volumes[volume].verify;
-        let Some(run) = verify.run.as_mut().filter(|_| verify.compared.contains(node)) else { return };
-        let Some(chunk) = run.chunks.get_mut(&id).filter(|it| it.digests.iter().all(|(from, _)| *from != node)) else {
-            return;
-        };
-        if digests.len() != (chunk.blocks.end - chunk.blocks.start) as usize * DIGEST_BYTES {
-            let name =
-                self.copies.view.as_ref().map(|view| names_of(view, NodeSet::of(node)).concat()).unwrap_or_default();
-            return self.stop_verify(volume, format!("the copy on {name} could not be read"));
-        }
-        chunk.digests.push((node, digests));
-        if chunk.digests.len() == verify.compared.len()
-            && let Some(chunk) = run.chunks.remove(&id)
-        {
-            verify.findings.add(chunk.blocks, &chunk.digests);
-        }
-        if verify.findings.is_full() {
-            self.stop_verify(volume, "too many blocks differ; invalidate the copy that is outvoted".into());
-        }
-    }
-
-    fn stop_verify(&mut self, volume: VolumeIndex, error: String) {
-        self.log(LogLevel::Warn, format!("volume {}: verify: {error}", self.volumes[volume].settings.number));
-        let verify = &mut self.copies.volumes[volume].verify;
-        (verify.run, verify.error) = (None, Some(error));
-    }
-
-    /// Ends the verify and the repair, and drops the findings, if the peer whose session has ended was compared.
-    pub(super) fn drop_findings_with(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let node = self.node_of(peer);
-        let verify = &mut self.copies.volumes[volume].verify;
-        if !verify.compared.contains(node)
-            || !verify.is_running() && verify.findings.is_empty() && verify.repair.is_none()
-        {
-            return;
-        }
-        verify.findings = Findings::default();
-        let error = format!("the connection to {} was lost; run verify again", self.peers[peer].settings.name);
-        self.end_majority_repair(volume, Err(Refusal::state(StateRefusal::NeedConnection, error.clone())));
-        self.stop_verify(volume, error);
-    }
-
-    pub(super) fn verify_status(&self, volume: VolumeIndex) -> Option<VerifyStatus> {
-        let (verify, view) = (&self.copies.volumes[volume].verify, self.copies.view.as_ref()?);
-        let outvoted =
-            |node| Some((names_of(view, NodeSet::of(node)).pop()?, verify.findings.outvoted_blocks(node) * BLOCK_KIB));
-        (!verify.compared.is_empty()).then(|| VerifyStatus {
-            volume: self.volumes[volume].settings.number.0,
-            is_running: verify.is_running(),
-            done_percent: verify.done_percent,
-            compared: names_of(view, verify.compared),
-            outvoted_kib: verify.compared.iter().filter_map(outvoted).filter(|(_, kib)| *kib > 0).collect(),
-            undecided_kib: verify.findings.undecided_blocks() * BLOCK_KIB,
-            error: verify.error.clone(),
-        })
     }
 }
 
@@ -247,20 +307,6 @@ pub(super) fn verify_is_busy() -> Refusal {
 
 /// A copy's part.
 impl Resource {
-    pub(super) fn on_digest_request(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        request: u64,
-        blocks: Range<u64>,
-    ) -> Result<(), Unexpected> {
-        let socket = self.peers[peer].link().ok_or(Unexpected)?.data_socket();
-        expect_that(blocks.end <= self.blocks(volume) && blocks.end - blocks.start <= CHUNK_BLOCKS)?;
-        expect_that(self.copies.locked_reads.len() < SERVED_MAX)?;
-        self.begin_locked_read(volume, &blocks, Purpose::Serve { peer, socket, request });
-        Ok(())
-    }
-
     /// Replies to a `DigestRequest`, unless its connection has ended.
     pub(super) fn send_digests(
         &mut self,

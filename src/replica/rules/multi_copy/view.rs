@@ -4,64 +4,88 @@
 //! closed if the view requires a copy that is not synchronized.
 
 use super::members::Members;
+use super::state::MultiCopyState;
 use crate::model::copies::GrantView;
 use crate::model::mutants::Mutant;
 use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::action::Action;
 use crate::replica::node_set::NodeSet;
+use crate::replica::output::Output;
+use crate::replica::peer::Peers;
+
+impl MultiCopyState {
+    /// The epoch of the grant under which this node may be Primary, according to the view.
+    pub(super) fn held_epoch(&self) -> Option<u64> {
+        let view = self.view.as_ref()?;
+        view.handshake.epoch.filter(|epoch| *epoch == view.epoch && self.is_holder())
+    }
+
+    pub(super) fn is_holder(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| view.holder.as_ref() == Some(&self.node_name))
+    }
+
+    /// The lowest epoch whose sessions this node accepts.
+    pub(super) fn lowest_accepted_epoch(&self) -> u64 {
+        let view = self.view.as_ref().filter(|_| !Mutant::AcceptOldSession.active());
+        view.map_or(0, |view| view.epoch.max(view.handshake.floor))
+    }
+
+    /// Notes which writes a copy must confirm before it may join the in-sync set, and asks for that confirmation.
+    fn note_newly_required(&mut self, out: &mut Output, peers: &mut Peers, nodes: NodeSet) {
+        for peer in self.peers.indices().filter(|_| !nodes.is_empty()) {
+            peers[peer].close_epoch(out);
+            if nodes.contains(self.node_of(peer)) {
+                self.peers[peer].has_joined_behind = !self.is_synchronized(peer);
+                for (volume, state) in self.volumes.entries() {
+                    self.peers[peer].volumes[volume].required_since = state.writes.next_number();
+                }
+            }
+        }
+    }
+}
 
 impl Resource {
     /// Takes the manager's latest view, as [`Self::handle`] takes an event. A resource with two-copy rules, or one that runs
     /// alone, ignores it.
     pub fn handle_view(&mut self, now: Instant, view: GrantView, actions: &mut Vec<Action>) {
-        if self.is_multi_copy() && !self.copies.is_alone() {
+        if self.is_multi_copy() && !self.rules.copies().is_alone() {
             self.handle_call(now, actions, |resource| resource.apply_view(view));
         }
     }
 
     fn apply_view(&mut self, view: GrantView) {
-        let before = std::mem::replace(&mut self.copies.members, Members::of(&view, &self.settings));
-        let may_clear_more = view.may_clear_uncompared && !self.may_clear_uncompared();
-        self.copies.view = Some(view);
-        self.find_member_peers();
+        let before = std::mem::replace(&mut self.rules.copies_mut().members, Members::of(&view, &self.settings));
+        let may_clear_more = view.may_clear_uncompared && !self.rules.copies().may_clear_uncompared();
+        self.rules.copies_mut().view = Some(view);
+        self.rules.copies_mut().find_member_peers();
         // First, because each connection that is closed below completes writes.
-        self.close_gate_if_needed();
-        if self.copies.period.is_some() {
+        self.rules.copies().close_gate_if_needed(&mut self.lease);
+        if self.rules.copies().period.is_some() {
             self.follow_epoch();
             self.follow_copy_set(before);
         }
         if may_clear_more {
-            self.volumes.indices().for_each(|volume| self.schedule_clear_bits(volume, self.copies.members.others));
+            let copies = self.rules.copies_mut();
+            self.volumes
+                .indices()
+                .for_each(|volume| copies.schedule_clear_bits(&mut self.out, volume, copies.members.others));
         }
         self.close_superseded_sessions();
         self.connect_members();
-        if self.is_asked_for_reach() && self.checks_progress() {
+        if self.rules.copies().is_asked_for_reach(self.role) && self.checks_progress() {
             self.probe_copies();
         }
-    }
-
-    /// The epoch of the grant under which this node may be Primary, according to the view.
-    pub(super) fn held_epoch(&self) -> Option<u64> {
-        let view = self.copies.view.as_ref()?;
-        view.handshake.epoch.filter(|epoch| *epoch == view.epoch && self.is_holder())
-    }
-
-    pub(super) fn is_holder(&self) -> bool {
-        self.copies.view.as_ref().is_some_and(|view| view.holder.as_ref() == Some(&self.settings.node_name))
-    }
-
-    /// The lowest epoch whose sessions this node accepts.
-    pub(super) fn lowest_accepted_epoch(&self) -> u64 {
-        let view = self.copies.view.as_ref().filter(|_| !Mutant::AcceptOldSession.active());
-        view.map_or(0, |view| view.epoch.max(view.handshake.floor))
     }
 
     /// Continues under a grant that directly follows this Primary's own. After any other change of the grant, another node
     /// may have written.
     fn follow_epoch(&mut self) {
-        let is_holder = self.is_holder();
-        let (Some(view), Some(period)) = (&self.copies.view, &mut self.copies.period) else { return };
+        let copies = self.rules.copies_mut();
+        let is_holder = copies.is_holder();
+        let (Some(view), Some(period)) = (&copies.view, &mut copies.period) else {
+            return;
+        };
         let is_unbroken = is_holder && view.epoch.saturating_sub(period.epoch) <= 1;
         if is_holder {
             period.epoch = view.epoch;
@@ -73,38 +97,25 @@ impl Resource {
 
     /// Adapts a Primary to changes of the copies and of the required ones.
     fn follow_copy_set(&mut self, before: Members) {
-        let members = self.copies.members;
+        let members = self.rules.copies().members;
         if members.others != before.others {
             for volume in self.volumes.indices() {
-                self.assign_slots(volume, members.copies);
-                self.copies.volumes[volume].comparisons.keep_only(members.others);
+                self.volumes[volume].assign_slots(&mut self.out, &self.settings, members.copies);
+                self.rules.copies_mut().volumes[volume].comparisons.keep_only(members.others);
             }
         }
-        self.note_newly_required(members.required - before.required);
+        self.rules.copies_mut().note_newly_required(&mut self.out, &mut self.peers, members.required - before.required);
         self.close_unwanted_sessions();
         // A flush may have waited for a copy that is no longer awaited.
         self.settle_flushes();
     }
 
-    /// Notes which writes a copy must confirm before it may join the in-sync set, and asks for that confirmation.
-    fn note_newly_required(&mut self, nodes: NodeSet) {
-        for peer in self.peers.indices().filter(|_| !nodes.is_empty()) {
-            self.close_epoch(peer);
-            if nodes.contains(self.node_of(peer)) {
-                self.copies.peers[peer].has_joined_behind = !self.is_synchronized(peer);
-                for (volume, state) in self.copies.volumes.entries() {
-                    self.copies.peers[peer].volumes[volume].required_since = state.writes.next_number();
-                }
-            }
-        }
-    }
-
     /// Closes the sessions in which this node is the copy of a Primary whose grant has been superseded.
     fn close_superseded_sessions(&mut self) {
-        let lowest = self.lowest_accepted_epoch();
+        let lowest = self.rules.copies().lowest_accepted_epoch();
         for volume in self.volumes.indices() {
-            let session = self.copies.volumes[volume].session.as_ref();
-            if let Some(peer) = session.filter(|session| session.terms.epoch < lowest).map(|session| session.peer) {
+            let session = self.rules.copies().volumes[volume].session.as_ref();
+            if let Some(peer) = session.filter(|session| session.terms().epoch < lowest).map(|session| session.peer()) {
                 self.close_session(peer, "its grant has been superseded");
             }
         }

@@ -11,15 +11,21 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
+use super::context::Context;
 use super::primary::Stage;
+use super::state::MultiCopyState;
 use crate::activity_log::SLOTS_MIN;
 use crate::model::ids::NodeId;
 use crate::model::mutants::Mutant;
 use crate::model::units::{BLOCK_SECTORS, ExtentIndex, SectorRange};
 use crate::replica::Resource;
+use crate::replica::disk::io::LocalDisk;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 use crate::replica::node_set::NodeSet;
+use crate::replica::peer::Peer;
+use crate::replica::request::state::RequestState;
 use crate::replica::request::{Local, Net, Write};
+use crate::replica::volume::Volume;
 use crate::wire::copy_message::CopyMessage;
 use crate::wire::framing::Features;
 use crate::wire::packet::DataFlags;
@@ -86,42 +92,111 @@ impl PendingWrites {
             }
         }
     }
+
+    fn remove_oldest(&mut self, requests: &mut RequestState, volume: &mut Volume) {
+        let Write { range, pin, .. } = requests.writes.remove(self.queue[0]);
+        self.pop(range);
+        if let Some(incarnation) = pin {
+            volume.unpin_extents(incarnation, range);
+        }
+    }
 }
 
-/// Submission.
-impl Resource {
+impl MultiCopyState {
     /// True if writes and flushes wait for the peer: it is in this site, or required.
     pub(in crate::replica) fn is_awaited(&self, peer: PeerIndex) -> bool {
-        self.copies.members.is_awaited(self.node_of(peer))
+        self.members.is_awaited(self.node_of(peer))
     }
 
     /// Takes the size of the smallest activity log among the local disk and the copies with a session.
-    pub(super) fn update_extent_limit(&mut self, volume: VolumeIndex) {
-        let own = self.volumes[volume].disk.as_ref().map(|disk| disk.superblock.al_nr_extents as usize);
-        let in_session = self.copies.peers.iter().map(|peer| &peer.volumes[volume]).filter(|at| at.session.is_some());
+    pub(super) fn update_extent_limit(&mut self, local: &Volume, volume: VolumeIndex) {
+        let own = local.disk.as_ref().map(|disk| disk.superblock.al_nr_extents as usize);
+        let in_session = self.peers.iter().map(|peer| &peer.volumes[volume]).filter(|at| at.session.is_some());
         let theirs = in_session.filter_map(|at| at.status).map(|status| usize::from(status.log_slots.max(SLOTS_MIN)));
-        self.copies.volumes[volume].writes.extents_max = theirs.chain(own).min();
+        self.volumes[volume].writes.extents_max = theirs.chain(own).min();
     }
 
     /// Lets the awaited copies log the extents of a write while it waits for the local activity log.
-    pub(in crate::replica) fn announce_cold_write(&mut self, volume: VolumeIndex, range: SectorRange) {
-        let is_automatic = self.volumes[volume].disk.as_ref().is_some_and(|disk| disk.log.is_automatic());
-        if !self.is_multi_copy() || !is_automatic || Mutant::CopiesLogInTurn.active() {
+    pub(in crate::replica) fn announce_cold_write(
+        &self,
+        cx: &mut Context<'_>,
+        volume: VolumeIndex,
+        range: SectorRange,
+    ) {
+        let is_automatic = cx.volumes[volume].disk.as_ref().is_some_and(|disk| disk.log.is_automatic());
+        if !is_automatic || Mutant::CopiesLogInTurn.active() {
             return;
         }
         let (first, last) = range.extents();
         for peer in self.peers.indices() {
-            let is_mirrored = self.session(volume, peer).is_some_and(|it| it.first_write.is_some());
-            if is_mirrored && self.is_awaited(peer) && self.has_feature(peer, Features::LOG_EXTENTS) {
-                self.send_copy_message(volume, peer, CopyMessage::LogExtents { extents: first.0..last.0 + 1 });
+            let is_mirrored = self.session(volume, peer).is_some_and(|it| it.first_write().is_some());
+            if is_mirrored && self.is_awaited(peer) && cx.peers[peer].has_feature(Features::LOG_EXTENTS) {
+                cx.send_copy_message(volume, peer, CopyMessage::LogExtents { extents: first.0..last.0 + 1 });
             }
         }
     }
 
+    /// The copies that lack the oldest pending write, if it can be retired.
+    fn lacking_oldest_write(&self, requests: &RequestState, volume: VolumeIndex) -> Option<NodeSet> {
+        let write = &requests.writes[self.volumes[volume].writes.keys().next()?];
+        if !write.may_retire(self.peers.len()) {
+            return None;
+        }
+        let written =
+            self.peers.indices().filter(|peer| write.net[*peer] == Net::Written).map(|peer| self.node_of(peer));
+        let members = &self.members;
+        let copies = if Mutant::RetireIgnoresUncountedCopy.active() {
+            members.others & members.required
+        } else {
+            members.others
+        };
+        Some(copies - written.collect())
+    }
+
+    /// Sends `Retire` for the writes with these numbers to each copy that has received some of them.
+    fn send_retire(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, numbers: Range<u64>, lacking: NodeSet) {
+        for peer in self.peers.indices() {
+            let Some(session) = self.session(volume, peer) else { continue };
+            let count = session.first_write().map_or(0, |first| numbers.end.saturating_sub(first.max(numbers.start)));
+            if session.stage() == Stage::Synchronized && lacking.contains(self.node_of(peer)) {
+                // Its resync has copied these writes since, so the marks that the others set now are not needed.
+                self.schedule_clear_bits(cx.out, volume, NodeSet::of(self.node_of(peer)));
+            }
+            if count > 0 {
+                cx.send_copy_message(volume, peer, CopyMessage::Retire { count: count as u32, lacking: lacking.0 });
+            }
+        }
+    }
+}
+
+impl Peer {
+    fn has_full_link(&self) -> bool {
+        let most = Some(self.settings.congestion.fill_sectors).filter(|sectors| *sectors > 0);
+        self.log.pages() * BLOCK_SECTORS >= most.unwrap_or(CONGESTION_SECTORS_DEFAULT)
+    }
+}
+
+impl LocalDisk<'_> {
+    /// Marks a range for each of these copies that has a slot.
+    pub(super) fn mark_for(&mut self, copies: NodeSet, range: SectorRange) {
+        copies.iter().for_each(|node| self.set_bits(node, range));
+    }
+
+    /// Only for `Mutant::MirroredWriteClearsBit`.
+    pub(super) fn clear_touched_blocks(&mut self, node: NodeId, range: SectorRange) {
+        if let Some((bitmap, slot)) = self.slot_mut(node) {
+            let (first, end) = range.blocks_touched();
+            bitmap.clear_range(slot, first, end);
+        }
+    }
+}
+
+/// Submission.
+impl Resource {
     /// Submits a write that has its range and its local extents, or lets it wait for room in the copies' activity logs.
     pub(in crate::replica) fn submit_to_copies(&mut self, write: WriteKey) {
         let Write { volume, range, .. } = self.requests.writes[write];
-        let pending = &mut self.copies.volumes[volume].writes;
+        let pending = &mut self.rules.copies_mut().volumes[volume].writes;
         if pending.waiting.is_empty() && pending.has_room_for(range) {
             return self.mirror_write(write);
         }
@@ -132,17 +207,21 @@ impl Resource {
     fn mirror_write(&mut self, write: WriteKey) {
         let Write { volume, range, .. } = self.requests.writes[write];
         self.volumes[volume].requests.writes_running += 1;
-        self.copies.volumes[volume].writes.push(write, range);
-        let mut lacking = self.copies.members.others;
+        self.rules.copies_mut().volumes[volume].writes.push(write, range);
+        let mut lacking = self.rules.copies().members.others;
         for peer in self.peers.indices() {
-            if self.session(volume, peer).is_some_and(|it| it.first_write.is_some()) && self.send_to_copy(write, peer) {
-                lacking.remove(self.node_of(peer));
+            if self.rules.copies().session(volume, peer).is_some_and(|it| it.first_write().is_some())
+                && self.send_to_copy(write, peer)
+            {
+                lacking.remove(self.rules.copies().node_of(peer));
             }
         }
-        if self.copies.is_alone() {
+        if self.rules.copies().is_alone() {
             self.mark_out_of_sync(volume, range);
         }
-        self.mark_for(volume, lacking, range);
+        if !lacking.is_empty() {
+            self.local_disk(volume).mark_for(lacking, range);
+        }
         if self.volumes[volume].has_disk() {
             self.submit_to_disk(write, volume, range);
         } else {
@@ -156,60 +235,43 @@ impl Resource {
     /// Sends a write in a session. Returns false if the session had to be closed instead.
     fn send_to_copy(&mut self, write: WriteKey, peer: PeerIndex) -> bool {
         let Write { volume, range, ref content, .. } = self.requests.writes[write];
-        let is_awaited = self.is_awaited(peer);
-        if self.piece_limit(volume, peer, content) < range.bytes() {
+        let is_awaited = self.rules.copies().is_awaited(peer);
+        if self.peers[peer].piece_limit(volume, content) < range.bytes() {
             self.close_session(peer, "a pending write is larger than this peer accepts");
             return false;
         }
-        if !is_awaited && self.has_full_link(peer) {
+        if !is_awaited && self.peers[peer].has_full_link() {
             self.close_congested_session(peer);
             return false;
         }
         // A copy that is not awaited has a consistent image only through the order of epochs.
-        let is_unordered = is_awaited && self.may_send_unordered(volume, peer);
+        let is_unordered = is_awaited && self.peers[peer].may_send_unordered(&self.rules, &self.volumes[volume]);
         self.send_write(write, volume, peer, if is_unordered { DataFlags::UNORDERED } else { DataFlags::NONE });
         if !is_awaited {
             self.requests.writes[write].net[peer] = Net::Accepted;
         }
         if Mutant::MirroredWriteClearsBit.active() {
-            self.clear_touched_blocks(volume, self.node_of(peer), range);
+            let node = self.rules.copies().node_of(peer);
+            self.local_disk(volume).clear_touched_blocks(node, range);
         }
         true
     }
 
-    fn has_full_link(&self, peer: PeerIndex) -> bool {
-        let state = &self.peers[peer];
-        let most = Some(state.settings.congestion.fill_sectors).filter(|sectors| *sectors > 0);
-        state.log.pages() * BLOCK_SECTORS >= most.unwrap_or(CONGESTION_SECTORS_DEFAULT)
-    }
-
     fn close_congested_session(&mut self, peer: PeerIndex) {
-        self.copies.peers[peer].retry.is_congested = true;
+        self.rules.copies_mut().peers[peer].retry.on_congested();
         self.abort_session(peer, "the link cannot keep up with the writes; the copy will be resynced");
-    }
-
-    /// Marks a range for each of these copies that has a slot.
-    pub(super) fn mark_for(&mut self, volume: VolumeIndex, copies: NodeSet, range: SectorRange) {
-        copies.iter().for_each(|node| self.local_disk(volume).set_bits(node, range));
-    }
-
-    /// Only for `Mutant::MirroredWriteClearsBit`.
-    pub(super) fn clear_touched_blocks(&mut self, volume: VolumeIndex, node: NodeId, range: SectorRange) {
-        if let Some((bitmap, slot)) = self.local_disk(volume).slot_mut(node) {
-            let (first, end) = range.blocks_touched();
-            bitmap.clear_range(slot, first, end);
-        }
     }
 
     /// Marks every write that a lost copy has not confirmed.
     pub(super) fn abandon_mirrored_writes(&mut self, peer: PeerIndex) {
         for write in self.peers[peer].log.abandon() {
-            self.remove_from_epoch(write, peer);
+            self.requests.writes[write].remove_from_epoch(&mut self.peers[peer], peer);
             let state = &mut self.requests.writes[write];
             if !(state.net[peer] == Net::Written && Mutant::MarkOnlyUnwrittenWrites.active()) {
                 state.net[peer] = Net::Lost;
                 let (volume, range) = (state.volume, state.range);
-                self.mark_for(volume, NodeSet::of(self.node_of(peer)), range);
+                let copies = NodeSet::of(self.rules.copies().node_of(peer));
+                self.local_disk(volume).mark_for(copies, range);
             }
             self.try_complete(write);
         }
@@ -222,13 +284,13 @@ impl Resource {
     /// Retires what can be retired, and submits the writes that waited for that. Called in each pass.
     pub(super) fn settle_pending_writes(&mut self, volume: VolumeIndex) {
         self.retire_writes(volume);
-        while let Some(write) = self.copies.volumes[volume].writes.waiting.front().copied()
-            && self.copies.volumes[volume].writes.has_room_for(self.requests.writes[write].range)
+        while let Some(write) = self.rules.copies().volumes[volume].writes.waiting.front().copied()
+            && self.rules.copies().volumes[volume].writes.has_room_for(self.requests.writes[write].range)
         {
-            self.copies.volumes[volume].writes.waiting.pop_front();
+            self.rules.copies_mut().volumes[volume].writes.waiting.pop_front();
             self.mirror_write(write);
         }
-        if self.copies.volumes[volume].writes.exceeds_quarters(2) {
+        if self.rules.copies().volumes[volume].writes.exceeds_quarters(2) {
             self.free_extents(volume);
         }
     }
@@ -238,68 +300,32 @@ impl Resource {
     fn free_extents(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
             if !self.peers[peer].log.awaits_confirmation() {
-                self.close_epoch(peer);
+                self.peers[peer].close_epoch(&mut self.out);
             }
         }
-        let pending = &self.copies.volumes[volume].writes;
+        let pending = &self.rules.copies().volumes[volume].writes;
         let Some(oldest) = pending.keys().next().filter(|_| pending.exceeds_quarters(3)) else { return };
         let Write { epoch, .. } = self.requests.writes[oldest];
         let unconfirmed = self.peers.indices().filter(|peer| epoch[*peer].is_some());
-        if self.requests.writes[oldest].is_completed() && !unconfirmed.clone().any(|peer| self.is_awaited(peer)) {
+        if self.requests.writes[oldest].is_completed()
+            && !unconfirmed.clone().any(|peer| self.rules.copies().is_awaited(peer))
+        {
             unconfirmed.for_each(|peer| self.close_congested_session(peer));
         }
     }
 
     fn retire_writes(&mut self, volume: VolumeIndex) {
-        while let Some(lacking) = self.lacking_oldest_write(volume) {
-            let first = self.copies.volumes[volume].writes.front;
-            while self.lacking_oldest_write(volume) == Some(lacking) {
-                self.remove_oldest_write(volume);
+        while let Some(lacking) = self.rules.copies().lacking_oldest_write(&self.requests, volume) {
+            let first = self.rules.copies().volumes[volume].writes.front;
+            while self.rules.copies().lacking_oldest_write(&self.requests, volume) == Some(lacking) {
+                self.rules.copies_mut().volumes[volume]
+                    .writes
+                    .remove_oldest(&mut self.requests, &mut self.volumes[volume]);
             }
-            self.send_retire(volume, first..self.copies.volumes[volume].writes.front, lacking);
+            let numbers = first..self.rules.copies().volumes[volume].writes.front;
+            self.with_copies(|copies, cx| copies.send_retire(cx, volume, numbers, lacking));
             // A write may wait for a slot of the local activity log.
             self.out.needs_another_pass = true;
-        }
-    }
-
-    /// The copies that lack the oldest pending write, if it can be retired.
-    fn lacking_oldest_write(&self, volume: VolumeIndex) -> Option<NodeSet> {
-        let write = &self.requests.writes[self.copies.volumes[volume].writes.keys().next()?];
-        if !write.may_retire(self.peers.len()) {
-            return None;
-        }
-        let written =
-            self.peers.indices().filter(|peer| write.net[*peer] == Net::Written).map(|peer| self.node_of(peer));
-        let members = &self.copies.members;
-        let copies = if Mutant::RetireIgnoresUncountedCopy.active() {
-            members.others & members.required
-        } else {
-            members.others
-        };
-        Some(copies - written.collect())
-    }
-
-    fn remove_oldest_write(&mut self, volume: VolumeIndex) {
-        let pending = &mut self.copies.volumes[volume].writes;
-        let Write { range, pin, .. } = self.requests.writes.remove(pending.queue[0]);
-        pending.pop(range);
-        if let Some(incarnation) = pin {
-            self.unpin_extents(volume, incarnation, range);
-        }
-    }
-
-    /// Sends `Retire` for the writes with these numbers to each copy that has received some of them.
-    fn send_retire(&mut self, volume: VolumeIndex, numbers: Range<u64>, lacking: NodeSet) {
-        for peer in self.peers.indices() {
-            let Some(session) = self.session(volume, peer) else { continue };
-            let count = session.first_write.map_or(0, |first| numbers.end.saturating_sub(first.max(numbers.start)));
-            if session.stage == Stage::Synchronized && lacking.contains(self.node_of(peer)) {
-                // Its resync has copied these writes since, so the marks that the others set now are not needed.
-                self.schedule_clear_bits(volume, NodeSet::of(self.node_of(peer)));
-            }
-            if count > 0 {
-                self.send_copy_message(volume, peer, CopyMessage::Retire { count: count as u32, lacking: lacking.0 });
-            }
         }
     }
 }

@@ -51,12 +51,17 @@ use crate::replica::connection::reader::DeferredWrite;
 use crate::replica::disk::error::Attempt;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
+use crate::replica::lease::state::LeaseState;
+use crate::replica::output::Output;
+use crate::replica::peer::{Peer, PeerVolume, Peers};
 use crate::replica::receiver::peer_write::WriteHeader;
+use crate::replica::receiver::state::ReceiverState;
 use crate::replica::request::conflicts::Kind;
 use crate::replica::request::reply::Frozen;
+use crate::replica::request::state::RequestState;
 use crate::replica::request::write::Stage;
 use crate::replica::request::{Local, Net, Write};
-use crate::replica::volume::Owner;
+use crate::replica::volume::{Owner, Volume, Volumes};
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, Packet, ReplicationProtocol};
 
@@ -64,34 +69,6 @@ use crate::wire::packet::{BlockAck, Packet, ReplicationProtocol};
 const VERSION_MIN: u32 = 100;
 
 impl Resource {
-    /// Whether this node and that peer may be Primary at once.
-    pub(in crate::replica) fn allows_two_primaries(&self, peer: PeerIndex) -> bool {
-        let settings = &self.peers[peer].settings;
-        let is_new_enough = self.peers[peer].link().is_none_or(|link| {
-            let is_agreed = link.is_up();
-            !is_agreed || link.version() >= VERSION_MIN
-        });
-        let is_allowed = settings.allow_two_primaries && !self.lease.gate().is_managed();
-        is_allowed && settings.protocol == ReplicationProtocol::C && is_new_enough
-    }
-
-    /// True if dual-Primary mode lets this node write without waiting for the peer's writes to finish.
-    pub(in crate::replica) fn may_write_concurrently(&self, peer: PeerIndex) -> bool {
-        let is_peer_primary = self.peers[peer].link().is_some() && self.peers[peer].role == Role::Primary;
-        is_peer_primary && self.allows_two_primaries(peer)
-    }
-
-    /// The most writes in one epoch. Kernel DRBD never confirms an epoch in which it rejected a write, so each write
-    /// that may be rejected gets its own.
-    pub(in crate::replica) fn epoch_writes_max(&self, peer: PeerIndex) -> usize {
-        let may_be_refused = self.may_write_concurrently(peer) && !self.resolves_conflicts(peer);
-        if may_be_refused { 1 } else { self.peers[peer].settings.epoch_writes_max as usize }
-    }
-
-    fn resolves_conflicts(&self, peer: PeerIndex) -> bool {
-        self.allows_two_primaries(peer) && self.peers[peer].link().is_some_and(|link| link.resolves_conflicts())
-    }
-
     /// Processes a data stream packet in sequence. On the deciding node, a write waits until the peer's earlier packets
     /// on the meta stream have arrived.
     pub(in crate::replica) fn process_in_sequence(&mut self, peer: PeerIndex, number: VolumeNumber, packet: Packet) {
@@ -104,21 +81,16 @@ impl Resource {
         let volume = self.volumes.position(|volume| volume.settings.number == number);
         if let (Some(sequence), Some(volume)) = (sequence, volume) {
             let is_early = self.peers[peer].volumes[volume].connection.has_overtaken(sequence);
-            if is_early && self.resolves_conflicts(peer) {
+            if is_early && self.peers[peer].resolves_conflicts(&self.lease) {
                 let now = self.out.now;
                 if let Some(link) = self.peers[peer].link_mut() {
                     link.defer(DeferredWrite { since: now, number, packet });
                 }
                 return self.update_throttle(peer);
             }
-            self.note_sequence(volume, peer, sequence);
+            self.peers[peer].volumes[volume].note_sequence(sequence);
         }
         self.on_packet(peer, Stream::Data, number, packet);
-    }
-
-    /// Records the highest sequence number received from the peer.
-    pub(in crate::replica) fn note_sequence(&mut self, volume: VolumeIndex, peer: PeerIndex, sequence: u32) {
-        self.peers[peer].volumes[volume].connection.note_peer_sequence(sequence);
     }
 
     /// Retries the write held back by `process_in_sequence`, after a packet arrived on the meta stream.
@@ -135,26 +107,6 @@ impl Resource {
         }
         self.update_throttle(peer);
         self.read_packets(peer, Stream::Data);
-    }
-
-    /// The unacknowledged local write that conflicts with a peer write to `range`. Always `None` except on the deciding
-    /// node.
-    pub(in crate::replica) fn conflicting_local_write(
-        &self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        range: SectorRange,
-    ) -> Option<WriteKey> {
-        let own = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite).into_iter();
-        own.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None }).find(|write| {
-            matches!(self.requests.writes[*write].net[peer], Net::Sent | Net::Accepted) && self.resolves_conflicts(peer)
-        })
-    }
-
-    /// True if a conflict with one of the peer's writes is being resolved. Later writes wait until the peer
-    /// acknowledges the local write, which may depend on a packet that this node has not read yet.
-    pub(in crate::replica) fn has_open_conflict(&self, peer: PeerIndex) -> bool {
-        self.role == Role::Primary && self.receiver.conflicting_writes(peer).next().is_some()
     }
 
     /// Registers peer write `write` as conflicting with local write `own`. The peer write is not performed here.
@@ -308,7 +260,7 @@ impl Resource {
             {
                 let range = self.requests.writes[own].range;
                 self.mark_out_of_sync(volume, range);
-                self.unpin(own);
+                self.requests.writes[own].unpin(&mut self.volumes);
             }
         }
     }
@@ -316,9 +268,9 @@ impl Resource {
     /// Handles Superseded: the peer's write covers the local one, which counts as written there and then overwritten.
     pub(in crate::replica) fn on_superseded(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
-            self.withdraw_write(write, peer);
+            self.requests.writes[write].withdraw_write(&mut self.out, &mut self.peers[peer], write, peer);
             self.on_peer_result(write, peer, Net::Written);
-            self.retire(write);
+            self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
             self.settle_flushes();
         }
     }
@@ -326,17 +278,10 @@ impl Resource {
     /// Handles RetryWrite: the peer's write goes first. It is in flight, or has arrived and waits for the local one.
     pub(in crate::replica) fn on_retry(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
-            self.withdraw_write(write, peer);
+            self.requests.writes[write].withdraw_write(&mut self.out, &mut self.peers[peer], write, peer);
             self.on_peer_result(write, peer, Net::Retry);
             self.restart_if_retry_due(write);
             self.settle_flushes();
-        }
-    }
-
-    fn withdraw_write(&mut self, write: WriteKey, peer: PeerIndex) {
-        let epoch = self.remove_from_epoch(write, peer);
-        if let Some(barrier) = epoch.and_then(|epoch| self.peers[peer].log.withdraw(epoch, write)) {
-            self.send_connection(peer, Stream::Data, &Packet::Barrier(barrier));
         }
     }
 
@@ -353,23 +298,11 @@ impl Resource {
         true
     }
 
-    /// True if a write from a lost peer waits for this locally finished write, which must then let it pass and be
-    /// retried. The peer may have completed its write long ago, so it must not overwrite an acknowledged one. Also, the
-    /// local write may be frozen until the peer reconnects, which requires the peer's writes to finish.
-    pub(in crate::replica) fn blocks_peer_write(&self, write: WriteKey) -> bool {
-        let state = &self.requests.writes[write];
-        let is_gone = |peer: PeerIndex| {
-            self.peers[peer].link().is_none() && state.epoch[peer].is_none() && self.allows_two_primaries(peer)
-        };
-        self.peers.indices().any(is_gone)
-            && !self.volumes[state.volume].conflicts.holders(state.range, Kind::PeerWrite).is_empty()
-    }
-
     /// After a disconnect, requeues frozen writes behind the received peer writes that they block.
     pub(in crate::replica) fn requeue_blocking_writes(&mut self) {
         let frozen = self.requests.writes.iter().filter(|(_, write)| write.stage == Stage::Frozen);
         for write in frozen.map(|(key, _)| key).collect::<Vec<_>>() {
-            if self.blocks_peer_write(write) {
+            if self.requests.writes[write].blocks_peer_write(&self.lease, &self.volumes, &self.peers) {
                 self.restart_at_queue_end(write);
             }
         }
@@ -387,11 +320,11 @@ impl Resource {
         self.volumes[volume].requests.writes_running -= 1;
         self.volumes[volume].requests.frozen.retain(|frozen| *frozen != Frozen::Write(old));
         let new = self.requests.writes.insert(again);
-        self.transfer_deferred_reads(old, new);
+        self.requests.transfer_deferred_reads(old, new);
         self.release_range_lock(volume, held);
         let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::LocalWrite, Owner::Write(new));
         self.requests.writes[new].held = Some(held);
-        self.retire(old);
+        self.requests.retire(&self.rules, &mut self.volumes, &self.peers, old);
         if now {
             self.on_write_locked(new);
         }
@@ -402,7 +335,89 @@ impl Resource {
         let writes = self.requests.writes.iter().filter(|(_, write)| write.net[peer] == Net::Retry);
         for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {
             self.on_peer_result(write, peer, Net::Lost);
-            self.retire(write);
+            self.requests.retire(&self.rules, &mut self.volumes, &self.peers, write);
         }
+    }
+}
+
+impl Write {
+    fn withdraw_write(&mut self, out: &mut Output, remote: &mut Peer, write: WriteKey, peer: PeerIndex) {
+        let epoch = self.remove_from_epoch(remote, peer);
+        if let Some(barrier) = epoch.and_then(|epoch| remote.log.withdraw(epoch, write)) {
+            remote.send_connection(out, Stream::Data, &Packet::Barrier(barrier));
+        }
+    }
+
+    /// True if a write from a lost peer waits for this locally finished write, which must then let it pass and be
+    /// retried. The peer may have completed its write long ago, so it must not overwrite an acknowledged one. Also, the
+    /// local write may be frozen until the peer reconnects, which requires the peer's writes to finish.
+    pub(in crate::replica) fn blocks_peer_write(&self, lease: &LeaseState, volumes: &Volumes, peers: &Peers) -> bool {
+        let is_gone = |peer: PeerIndex| {
+            peers[peer].link().is_none() && self.epoch[peer].is_none() && peers[peer].allows_two_primaries(lease)
+        };
+        peers.indices().any(is_gone) && !volumes[self.volume].conflicts.holders(self.range, Kind::PeerWrite).is_empty()
+    }
+}
+
+impl ReceiverState {
+    /// True if a conflict with one of the peer's writes is being resolved. Later writes wait until the peer
+    /// acknowledges the local write, which may depend on a packet that this node has not read yet.
+    pub(in crate::replica) fn has_open_conflict(&self, role: Role, peer: PeerIndex) -> bool {
+        role == Role::Primary && self.conflicting_writes(peer).next().is_some()
+    }
+}
+
+impl RequestState {
+    /// The unacknowledged local write that conflicts with a peer write to `range`. Always `None` except on the deciding
+    /// node.
+    pub(in crate::replica) fn conflicting_local_write(
+        &self,
+        lease: &LeaseState,
+        volume: &Volume,
+        remote: &Peer,
+        peer: PeerIndex,
+        range: SectorRange,
+    ) -> Option<WriteKey> {
+        let own = volume.conflicts.holders(range, Kind::LocalWrite).into_iter();
+        own.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None }).find(|write| {
+            matches!(self.writes[*write].net[peer], Net::Sent | Net::Accepted) && remote.resolves_conflicts(lease)
+        })
+    }
+}
+
+impl PeerVolume {
+    /// Records the highest sequence number received from the peer.
+    pub(in crate::replica) fn note_sequence(&mut self, sequence: u32) {
+        self.connection.note_peer_sequence(sequence);
+    }
+}
+
+impl Peer {
+    /// Whether this node and that peer may be Primary at once.
+    pub(in crate::replica) fn allows_two_primaries(&self, lease: &LeaseState) -> bool {
+        let settings = &self.settings;
+        let is_new_enough = self.link().is_none_or(|link| {
+            let is_agreed = link.is_up();
+            !is_agreed || link.version() >= VERSION_MIN
+        });
+        let is_allowed = settings.allow_two_primaries && !lease.gate().is_managed();
+        is_allowed && settings.protocol == ReplicationProtocol::C && is_new_enough
+    }
+
+    /// True if dual-Primary mode lets this node write without waiting for the peer's writes to finish.
+    pub(in crate::replica) fn may_write_concurrently(&self, lease: &LeaseState) -> bool {
+        let is_peer_primary = self.link().is_some() && self.role == Role::Primary;
+        is_peer_primary && self.allows_two_primaries(lease)
+    }
+
+    /// The most writes in one epoch. Kernel DRBD never confirms an epoch in which it rejected a write, so each write
+    /// that may be rejected gets its own.
+    pub(in crate::replica) fn epoch_writes_max(&self, lease: &LeaseState) -> usize {
+        let may_be_refused = self.may_write_concurrently(lease) && !self.resolves_conflicts(lease);
+        if may_be_refused { 1 } else { self.settings.epoch_writes_max as usize }
+    }
+
+    fn resolves_conflicts(&self, lease: &LeaseState) -> bool {
+        self.allows_two_primaries(lease) && self.link().is_some_and(|link| link.resolves_conflicts())
     }
 }

@@ -12,11 +12,16 @@ use crate::model::ids::CommandId;
 use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
+use crate::replica::admin::command::Commands;
 use crate::replica::admin::handler::Handler;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::lease::in_sync_set::Roles;
+use crate::replica::lease::state::LeaseState;
+use crate::replica::peer::{Peer, PeerVolume};
+use crate::replica::receiver::state::ReceiverState;
 use crate::replica::state::{Origin, View};
 use crate::replica::undo::create::discards;
+use crate::replica::volume::Volume;
 use crate::wire::framing::Features;
 use crate::wire::packet::AfterSplitBrain;
 
@@ -106,7 +111,7 @@ fn two_primaries(policy: AfterSplitBrain) -> AfterSplitBrain2 {
 impl Resource {
     /// Handles a P_STATE from the peer.
     pub(in crate::replica) fn on_state(&mut self, volume: VolumeIndex, peer: PeerIndex, word: StateWord) {
-        let tuple = self.peer_tuple(volume, peer);
+        let tuple = self.peers[peer].volumes[volume].peer_tuple();
         let Some(mut theirs) = decode_peer_state(word, tuple.is_some_and(|tuple| tuple.inconsistent)) else {
             let reason = format!("invalid state word: {:#010x}", word.0);
             return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
@@ -128,20 +133,23 @@ impl Resource {
         }
         let attaches =
             theirs.disk == DiskState::Negotiating && self.view(volume, peer).conn == ConnectionState::Connected;
-        self.peers[peer].volumes[volume].handshake.deferred_state =
-            (attaches && !self.is_ready_to_compare(volume)).then_some(word);
+        self.peers[peer].volumes[volume].handshake.deferred_state = (attaches
+            && !self.volumes[volume].is_ready_to_compare(self.role, &self.commands, &self.receiver, volume))
+        .then_some(word);
         if self.peers[peer].volumes[volume].handshake.deferred_state.is_some() {
             return;
         }
-        self.ignore_stale_state_after_detach(volume, peer, &mut theirs);
-        self.ignore_stale_state_after_skipped_sync(volume, peer, word, &mut theirs);
+        self.peers[peer].volumes[volume].ignore_stale_state_after_detach(&mut theirs);
+        self.peers[peer].volumes[volume].ignore_stale_state_after_skipped_sync(word, &mut theirs);
         self.check_end_of_verify(volume, peer, word);
         // The local disk may have been lost since the peer's generations were accepted, and then nothing is compared.
         let is_first = self.view(volume, peer).conn == ConnectionState::WfReportParams;
         if is_first || theirs.disk == DiskState::Negotiating {
             theirs.real_disk = self.state_of_arriving_disk(volume, peer, theirs.role, theirs.real_disk);
         }
-        if self.is_peer_disk_stale(volume, peer) || is_first && self.is_other_than_exposed(volume, peer) {
+        if self.is_peer_disk_stale(volume, peer)
+            || is_first && self.volumes[volume].is_other_than_exposed(self.role, &self.peers[peer].volumes[volume])
+        {
             theirs.real_disk = theirs.real_disk.min(DiskState::Outdated);
         }
         let old = self.view(volume, peer);
@@ -151,7 +159,7 @@ impl Resource {
         if new.conn == ConnectionState::WfReportParams {
             new.conn = ConnectionState::Connected;
         }
-        if self.must_decide(volume, peer, old, theirs) {
+        if self.peers[peer].volumes[volume].must_decide(&mut self.volumes[volume], old, theirs) {
             if old.conn == ConnectionState::Connected && theirs.conn <= ConnectionState::Connected {
                 // The peer decides from these UUIDs, so send the ones compared here, before any repair changes them.
                 self.send_uuids(volume, peer);
@@ -170,7 +178,7 @@ impl Resource {
                 Err(NoConnection::DiscardOwnFirst) => return self.reconnect_to_discard(peer),
                 Err(NoConnection::ContradictsGrantRecord(why)) => return self.disconnect_and_retry(peer, why),
                 Err(NoConnection::PeerChangedSinceLoss) => return self.give_up_kept_writes(peer),
-                Err(NoConnection::AwaitPeerDiscard) => return self.await_peer_resolution(peer),
+                Err(NoConnection::AwaitPeerDiscard) => return self.peers[peer].await_peer_resolution(),
             }
             // If the peer may have the current generation while the bitmap is relative to another, continuing alone
             // needs a new one.
@@ -178,43 +186,6 @@ impl Resource {
         }
         self.apply_peer_state(volume, peer, old, new, theirs);
         self.accept_peer_data(volume, peer, word);
-    }
-
-    /// True if the local disk can be compared: all received writes are done, and the superblock that would be reported
-    /// is durable.
-    fn is_ready_to_compare(&self, volume: VolumeIndex) -> bool {
-        let is_written = self.receiver.has_writes_on(volume);
-        let state = &self.volumes[volume];
-        // A disk that is also attaching has already been announced to the peer.
-        state.disk_state == DiskState::Negotiating
-            || (!is_written && !self.is_being_forced(volume) && state.superblock_is_durable())
-    }
-
-    /// Ignores the disk state in a P_STATE that was in flight when this node agreed to the peer's detach.
-    fn ignore_stale_state_after_detach(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &mut PeerState) {
-        let agreed = &mut self.peers[peer].volumes[volume].handshake.detach_agreed;
-        if *agreed && theirs.disk > DiskState::Negotiating {
-            (theirs.disk, theirs.real_disk) = (DiskState::Failed, DiskState::Failed);
-        } else {
-            *agreed = false;
-        }
-    }
-
-    /// Ignores the Inconsistent disk state in a P_STATE that was in flight when this node skipped the initial sync.
-    fn ignore_stale_state_after_skipped_sync(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        word: StateWord,
-        theirs: &mut PeerState,
-    ) {
-        let declared = &mut self.peers[peer].volumes[volume].handshake.declared_equal;
-        let is_old = word.pdsk() < DiskState::UpToDate.number();
-        if *declared && is_old && theirs.disk == DiskState::Inconsistent {
-            (theirs.disk, theirs.real_disk) = (DiskState::UpToDate, DiskState::UpToDate);
-        } else {
-            *declared = false;
-        }
     }
 
     /// Handles a P_STATE in which the target reports the end of the resync, or a late one from a finished resync. The
@@ -276,26 +247,6 @@ impl Resource {
         }
     }
 
-    fn must_decide(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, theirs: PeerState) -> bool {
-        use ConnectionState as C;
-        let known = self.peers[peer].volumes[volume].handshake.uuids.is_some() && self.volumes[volume].has_disk();
-        if !known || theirs.disk < DiskState::Negotiating {
-            return false;
-        }
-        let negotiating = theirs.disk == DiskState::Negotiating || old.disk == DiskState::Negotiating;
-        let forced = std::mem::take(&mut self.peers[peer].volumes[volume].handshake.must_compare_again);
-        // The same case as `forced`, but an older P_STATE has undone the agreed state. This is the next P_STATE.
-        let declared_good = old.disk == DiskState::Inconsistent
-            && old.pdsk == DiskState::Inconsistent
-            && theirs.disk == DiskState::UpToDate;
-        let starting = (C::StartingSyncS..=C::WfBitMapT).contains(&theirs.conn);
-        // A peer disk that was never compared, as when both nodes attach at once and each learns of the other's disk
-        // too late.
-        let appears = old.pdsk < DiskState::Negotiating && theirs.disk > DiskState::Negotiating;
-        old.conn < C::Connected
-            || (old.conn == C::Connected && (negotiating || forced || declared_good || starting || appears))
-    }
-
     /// Compares generations, prepares the outcome (UUID repairs, all bits set for a full resync), and returns the new
     /// connection state.
     fn decide(
@@ -314,7 +265,7 @@ impl Resource {
         // Both nodes must use the same counts, and applications may have written since the local count was sent.
         own.changed_blocks =
             self.peers[peer].volumes[volume].handshake.sent_changed_blocks.unwrap_or(own.changed_blocks);
-        let mut other = self.peer_tuple(volume, peer).expect("asked only with the peer's tuple");
+        let mut other = self.peers[peer].volumes[volume].peer_tuple().expect("asked only with the peer's tuple");
         let link = self.peers[peer].link().expect("a packet came from it");
         let context = Context {
             version: link.version(),
@@ -325,23 +276,36 @@ impl Resource {
         };
         let verdict = generation::compare(&own, &other, &context);
         let dry_run = link.peer_protocol().is_some_and(|protocol| protocol.dry_run);
-        let verdict = self.check_disk_records(volume, peer, verdict, (own, other), (theirs.role, theirs.disk));
-        self.note_records_compared(peer);
+        let verdict = self.volumes[volume].check_disk_records(
+            &mut self.out,
+            &mut self.peers[peer],
+            volume,
+            verdict,
+            (own, other),
+            (self.role, theirs.role, theirs.disk),
+        );
+        self.lease.note_records_compared(&self.volumes, peer);
         let own_disk = self.volumes[volume].disk_state;
-        let policies = self.policies(peer, own_disk, theirs);
+        let policies = self.peers[peer].policies(self.role, &self.lease, own_disk, theirs);
         let decision = generation::decide(verdict, (&own, own_disk), (&other, theirs.disk), &context, &policies);
-        if !self.may_accept_outcome(peer, verdict, decision.outcome) {
+        if !self.lease.may_accept_outcome(peer, verdict, decision.outcome) {
             return Err(NoConnection::PeerChangedSinceLoss);
         }
         let number = self.volumes[volume].settings.number;
-        self.log(LogLevel::Info, format!("volume {number}: self {own}"));
-        self.log(LogLevel::Info, format!("volume {number}: peer {other}"));
-        self.log(LogLevel::Info, format!("volume {number}: {verdict}: {}", decision.sentence()));
+        self.out.log(LogLevel::Info, format!("volume {number}: self {own}"));
+        self.out.log(LogLevel::Info, format!("volume {number}: peer {other}"));
+        self.out.log(LogLevel::Info, format!("volume {number}: {verdict}: {}", decision.sentence()));
         let at = &mut self.peers[peer].volumes[volume];
         at.handshake.refused_attach = None;
         at.split_brain.record(decision.split_brain.then_some(other));
         if decision.split_brain {
-            self.run_handler(Handler::InitialSplitBrain, Some(volume), Some(peer));
+            self.commands.run_handler(
+                &mut self.out,
+                &self.settings,
+                Handler::InitialSplitBrain,
+                Some(volume),
+                Some(peer),
+            );
         }
         // An attaching disk is simply refused. Operators resolve only split brains found on connect.
         let is_connecting = self.view(volume, peer).conn < ConnectionState::Connected;
@@ -359,10 +323,10 @@ impl Resource {
         }
         if let Outcome::Refuse(reason) = decision.outcome {
             if is_connecting && reason == RefuseReason::SplitBrain {
-                if self.peer_keeps_its_data(peer) && self.may_discard_own_data() {
+                if self.peers[peer].peer_keeps_its_data() && self.commands.may_discard_own_data(&self.volumes) {
                     return Err(NoConnection::DiscardOwnFirst);
                 }
-                if self.own_resolution_field(peer).is_some() {
+                if self.peers[peer].own_resolution_field().is_some() {
                     return Err(NoConnection::AwaitPeerDiscard);
                 }
             }
@@ -375,26 +339,27 @@ impl Resource {
                 _ => None,
             };
             if let Some(handler) = handler {
-                self.run_handler(handler, Some(volume), Some(peer));
+                self.commands.run_handler(&mut self.out, &self.settings, handler, Some(volume), Some(peer));
             }
             return Err(NoConnection::Refused(reason));
         }
         if dry_run {
-            self.log(LogLevel::Info, format!("volume {number}: dry run: nothing was changed"));
+            self.out.log(LogLevel::Info, format!("volume {number}: dry run: nothing was changed"));
             return Err(NoConnection::Refused(RefuseReason::DryRun));
         }
         if decision.demote_first {
             if self.volumes.iter().all(|volume| volume.openers == 0) {
                 return Err(NoConnection::DemoteFirst);
             }
-            self.run_handler(Handler::PriLostAfterSb, Some(volume), Some(peer));
-            self.run_handler(Handler::SplitBrain, Some(volume), Some(peer));
+            self.commands.run_handler(&mut self.out, &self.settings, Handler::PriLostAfterSb, Some(volume), Some(peer));
+            self.commands.run_handler(&mut self.out, &self.settings, Handler::SplitBrain, Some(volume), Some(peer));
             return Err(NoConnection::Refused(RefuseReason::LoserInUse));
         }
         let is_target = matches!(decision.outcome, Outcome::Target { .. });
         let wants_undo = self.volumes[volume].settings.split_brain_undo && self.peers[peer].split_brain.wants_undo();
         let for_writes = is_target && wants_undo && discards(verdict.strategy, &own);
-        let for_differences = is_target && self.must_keep_differences(volume, peer, !own.inconsistent);
+        let for_differences =
+            is_target && self.peers[peer].must_keep_differences(&self.volumes[volume], volume, !own.inconsistent);
         self.peers[peer].volumes[volume].split_brain.plan_snapshot(for_writes, for_differences);
         self.accept_peer_disk(volume, peer, decision.outcome);
         // The split brain, if any, is resolved.
@@ -415,43 +380,7 @@ impl Resource {
             "demoting first, because a policy discards this node's data",
         );
         if self.role == Role::Primary {
-            self.discard_own_data(peer);
-        }
-    }
-
-    /// Demotes this node if necessary and sets discard-my-data, as an operator would.
-    pub(in crate::replica) fn discard_own_data(&mut self, peer: PeerIndex) {
-        if self.role == Role::Primary {
-            if self.commands.demotion.is_some() || self.commands.promotion.is_some() {
-                return;
-            }
-            self.commands.demotion = Some(CommandId::OF_THE_MACHINE);
-        }
-        self.peers[peer].split_brain.discard_my_data();
-    }
-
-    /// The `after-sb-*` policies to apply to a split brain. The handshake has checked that they match the peer's.
-    fn policies(&self, peer: PeerIndex, own_disk: DiskState, theirs: PeerState) -> Policies {
-        if self.lease.gate().is_managed() {
-            // Under the cluster manager, only a manual override can cause a split brain, and no policy knows which
-            // replica is right.
-            return Policies::default();
-        }
-        let attaches = |role, disk| (role, disk) == (Role::Primary, DiskState::Negotiating);
-        // Kernel DRBD applies the policy anyway, and would wait for this node forever.
-        let peer_attaches = attaches(theirs.role, theirs.disk) && self.has_feature(peer, Features::WORDS);
-        if attaches(self.role, own_disk) || peer_attaches {
-            // Applications run on the other disk. A policy would treat the attaching disk as theirs and overwrite their
-            // writes.
-            return Policies::default();
-        }
-        let [none, one, two] = self.peers[peer].settings.after_split_brain;
-        Policies {
-            none: none_primary(none),
-            one: one_primary(one),
-            two: two_primaries(two),
-            always: self.peers[peer].settings.always_ask,
-            role_conflict: self.peers[peer].settings.role_conflict,
+            self.commands.discard_own_data(self.role, &mut self.peers[peer]);
         }
     }
 
@@ -462,7 +391,10 @@ impl Resource {
         repair: generation::Repair,
         other: &mut generation::Tuple,
     ) {
-        let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
+        let (rules, index) = (
+            self.volumes[volume].history_rules(&self.settings),
+            self.volumes[volume].generation_index(&self.peers[peer]),
+        );
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             repair.apply(&mut disk.superblock.generations, index, rules, other);
         }
@@ -491,7 +423,7 @@ impl Resource {
             let bits = disk.bitmap.count(slot);
             if conn == ConnectionState::Connected && bits > 0 {
                 let number = self.volumes[volume].settings.number;
-                self.log(LogLevel::Warn, format!("volume {number}: No resync, but {bits} bits in bitmap!"));
+                self.out.log(LogLevel::Warn, format!("volume {number}: No resync, but {bits} bits in bitmap!"));
             }
         }
         conn
@@ -507,12 +439,12 @@ impl Resource {
         {
             let message = format!("attach refused by the handshake: {message}");
             self.volumes[volume].backing.set_detach_reason(DetachCause::RefusedByHandshake, message.clone());
-            self.log(LogLevel::Error, message);
+            self.out.log(LogLevel::Error, message);
             self.begin_close(volume);
             return;
         }
         if theirs.disk == DiskState::Negotiating && self.view(volume, peer).conn >= ConnectionState::Connected {
-            self.log(LogLevel::Error, format!("the peer's attach was refused: {message}"));
+            self.out.log(LogLevel::Error, format!("the peer's attach was refused: {message}"));
             self.peers[peer].volumes[volume].handshake.refused_attach = Some(reason);
             // The peer must reach the same result so that it detaches its disk.
             self.send_uuids(volume, peer);
@@ -546,7 +478,7 @@ impl Resource {
         if new.disk == DiskState::Negotiating && !is_compared && self.may_lack_exposed_data(volume) {
             let message = "the disk being attached is outdated, and the disk to compare it with is gone";
             self.volumes[volume].backing.set_detach_reason(DetachCause::Other, message.to_owned());
-            self.log(LogLevel::Error, message);
+            self.out.log(LogLevel::Error, message);
             self.fail_disk(volume);
             if self.peers[peer].link().is_none() {
                 // The disk had writes from another Primary, so its failure ended the link. The next handshake starts
@@ -581,7 +513,7 @@ impl Resource {
         }
         let is_only_copy = new.disk == DiskState::UpToDate && old.pdsk != DiskState::UpToDate;
         if old.disk == DiskState::Negotiating && is_only_copy && self.exchanges_last_disk(peer) {
-            self.report_lost_cache(volume);
+            self.volumes[volume].report_lost_cache(&mut self.out, self.role);
         }
         if new.pdsk == DiskState::Unknown {
             new.pdsk = DiskState::Diskless;
@@ -627,7 +559,7 @@ impl Resource {
         if old.conn < C::Connected {
             self.peers[peer].connection.set_reason(None);
             self.clear_connect_options_if_connected(peer);
-            self.exchange_generations(volume, peer);
+            self.volumes[volume].exchange_generations(self.role, &self.peers[peer].volumes[volume]);
         }
         let decided = self.view(volume, peer).conn;
         if decided == C::Behind && theirs.conn == C::Ahead {
@@ -663,15 +595,115 @@ impl Resource {
             self.peers[peer].connection.set_new_options(false);
         }
     }
+}
+
+impl Peer {
+    /// The `after-sb-*` policies to apply to a split brain. The handshake has checked that they match the peer's.
+    fn policies(&self, own_role: Role, lease: &LeaseState, own_disk: DiskState, theirs: PeerState) -> Policies {
+        if lease.gate().is_managed() {
+            // Under the cluster manager, only a manual override can cause a split brain, and no policy knows which
+            // replica is right.
+            return Policies::default();
+        }
+        let attaches = |role, disk| (role, disk) == (Role::Primary, DiskState::Negotiating);
+        // Kernel DRBD applies the policy anyway, and would wait for this node forever.
+        let peer_attaches = attaches(theirs.role, theirs.disk) && self.has_feature(Features::WORDS);
+        if attaches(own_role, own_disk) || peer_attaches {
+            // Applications run on the other disk. A policy would treat the attaching disk as theirs and overwrite their
+            // writes.
+            return Policies::default();
+        }
+        let [none, one, two] = self.settings.after_split_brain;
+        Policies {
+            none: none_primary(none),
+            one: one_primary(one),
+            two: two_primaries(two),
+            always: self.settings.always_ask,
+            role_conflict: self.settings.role_conflict,
+        }
+    }
+}
+
+impl Commands {
+    /// Demotes this node if necessary and sets discard-my-data, as an operator would.
+    pub(in crate::replica) fn discard_own_data(&mut self, role: Role, peer: &mut Peer) {
+        if role == Role::Primary {
+            if self.demotion.is_some() || self.promotion.is_some() {
+                return;
+            }
+            self.demotion = Some(CommandId::OF_THE_MACHINE);
+        }
+        peer.split_brain.discard_my_data();
+    }
+}
+
+impl PeerVolume {
+    /// Ignores the disk state in a P_STATE that was in flight when this node agreed to the peer's detach.
+    fn ignore_stale_state_after_detach(&mut self, theirs: &mut PeerState) {
+        let agreed = &mut self.handshake.detach_agreed;
+        if *agreed && theirs.disk > DiskState::Negotiating {
+            (theirs.disk, theirs.real_disk) = (DiskState::Failed, DiskState::Failed);
+        } else {
+            *agreed = false;
+        }
+    }
+
+    /// Ignores the Inconsistent disk state in a P_STATE that was in flight when this node skipped the initial sync.
+    fn ignore_stale_state_after_skipped_sync(&mut self, word: StateWord, theirs: &mut PeerState) {
+        let declared = &mut self.handshake.declared_equal;
+        let is_old = word.pdsk() < DiskState::UpToDate.number();
+        if *declared && is_old && theirs.disk == DiskState::Inconsistent {
+            (theirs.disk, theirs.real_disk) = (DiskState::UpToDate, DiskState::UpToDate);
+        } else {
+            *declared = false;
+        }
+    }
+
+    fn must_decide(&mut self, volume: &mut Volume, old: View, theirs: PeerState) -> bool {
+        use ConnectionState as C;
+        let known = self.handshake.uuids.is_some() && volume.has_disk();
+        if !known || theirs.disk < DiskState::Negotiating {
+            return false;
+        }
+        let negotiating = theirs.disk == DiskState::Negotiating || old.disk == DiskState::Negotiating;
+        let forced = std::mem::take(&mut self.handshake.must_compare_again);
+        // The same case as `forced`, but an older P_STATE has undone the agreed state. This is the next P_STATE.
+        let declared_good = old.disk == DiskState::Inconsistent
+            && old.pdsk == DiskState::Inconsistent
+            && theirs.disk == DiskState::UpToDate;
+        let starting = (C::StartingSyncS..=C::WfBitMapT).contains(&theirs.conn);
+        // A peer disk that was never compared, as when both nodes attach at once and each learns of the other's disk
+        // too late.
+        let appears = old.pdsk < DiskState::Negotiating && theirs.disk > DiskState::Negotiating;
+        old.conn < C::Connected
+            || (old.conn == C::Connected && (negotiating || forced || declared_good || starting || appears))
+    }
+}
+
+impl Volume {
+    /// True if the local disk can be compared: all received writes are done, and the superblock that would be reported
+    /// is durable.
+    fn is_ready_to_compare(
+        &self,
+        role: Role,
+        commands: &Commands,
+        receiver: &ReceiverState,
+        volume: VolumeIndex,
+    ) -> bool {
+        let is_written = receiver.has_writes_on(volume);
+        // A disk that is also attaching has already been announced to the peer.
+        self.disk_state == DiskState::Negotiating
+            || (!is_written && !commands.is_being_forced(role, volume) && self.superblock_is_durable())
+    }
 
     /// After connecting, a diskless node adopts the peer's generation as the exposed one, unless its applications have
     /// seen a different one.
-    fn exchange_generations(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        if !self.volumes[volume].has_disk()
-            && !self.is_other_than_exposed(volume, peer)
-            && let Some(tuple) = self.peer_tuple(volume, peer)
+    fn exchange_generations(&mut self, role: Role, at: &PeerVolume) {
+        if !self.has_disk()
+            && !self.is_other_than_exposed(role, at)
+            && let Some(tuple) = at.peer_tuple()
         {
-            self.volumes[volume].generations.exposed = tuple.current;
+            self.generations.exposed = tuple.current;
         }
     }
 }

@@ -20,10 +20,15 @@ use crate::metadata::flags::{DeviceFlags, PeerFlags};
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
+use crate::replica::admin::command::Commands;
 use crate::replica::admin::handler::{Handler, describe_exit};
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::settings::Fencing;
+use crate::replica::lease::state::LeaseState;
+use crate::replica::output::Output;
+use crate::replica::peer::{Peer, PeerVolume, Peers};
+use crate::replica::settings::{Fencing, Settings};
 use crate::replica::state::{Origin, View};
+use crate::replica::volume::Volume;
 
 /// The meaning of a `fence-peer` exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,68 +57,15 @@ fn interpret_exit_code(exit: Option<u8>, is_good: bool) -> Option<(FenceResult, 
 }
 
 impl Resource {
-    /// The strictest fencing policy of all peers, for the state rules. A volume without a disk gets `dont-care`.
-    pub(in crate::replica) fn fencing_rule(&self, volume: VolumeIndex) -> Fencing {
-        let policies = self.peers.iter().map(|peer| peer.settings.fencing);
-        policies.max().filter(|_| self.volumes[volume].disk_state >= DiskState::Inconsistent).unwrap_or_default()
-    }
-
-    /// True if an attaching consistent disk needs the peer, the fence handler or the cluster log to confirm that it is
-    /// UpToDate.
-    pub(in crate::replica) fn needs_fence(&self, volume: VolumeIndex) -> bool {
-        let awaits_record =
-            self.lease.gate().is_managed() && self.role == Role::Secondary && self.lease.is_in_sync_set().is_none();
-        awaits_record
-            || self.peers.indices().any(|peer| {
-                self.peers[peer].settings.fencing != Fencing::DontCare && !self.was_peer_outdated(volume, peer)
-            })
-    }
-
-    /// True if the local metadata records the peer's disk as outdated.
-    fn was_peer_outdated(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let index = self.generation_index(volume, peer);
-        let disk = self.volumes[volume].disk.as_ref();
-        disk.is_some_and(|disk| disk.superblock.peer_flag(index, PeerFlags::OUTDATED))
-    }
-
-    /// Derives from the metadata how this node last went down. Must run before the metadata is rewritten.
-    pub(in crate::replica) fn load_last_shutdown(&mut self, volume: VolumeIndex) {
-        for peer in self.peers.indices() {
-            self.peers[peer].volumes[volume].handshake.last_shutdown = self.last_shutdown(volume, peer);
-        }
-    }
-
-    fn last_shutdown(&self, volume: VolumeIndex, peer: PeerIndex) -> Parting {
-        let index = self.generation_index(volume, peer);
-        let crashed_alone = self.volumes[volume].disk.as_ref().is_some_and(|disk| {
-            let was_connected = disk.superblock.peer_flag(index, PeerFlags::CONNECTED);
-            disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND) && !was_connected
-        });
-        match self.was_peer_outdated(volume, peer) {
-            true => Parting::PeerOutdated,
-            // A Primary that attaches a disk has not crashed.
-            false if crashed_alone && self.role != Role::Primary => Parting::Alone,
-            false => Parting::Ordinary,
-        }
-    }
-
     /// With a fencing policy, restores an absent peer's Outdated state from the metadata of a newly attached disk.
     pub(in crate::replica) fn restore_outdated_peers(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             let is_unknown = view.conn < ConnectionState::WfReportParams && view.pdsk == DiskState::Unknown;
             let has_policy = self.peers[peer].settings.fencing != Fencing::DontCare;
-            if is_unknown && has_policy && self.was_peer_outdated(volume, peer) {
+            if is_unknown && has_policy && self.volumes[volume].was_peer_outdated(&self.peers[peer]) {
                 self.force_change(volume, peer, View { pdsk: DiskState::Outdated, ..view });
             }
-        }
-    }
-
-    /// Freezes replies. This must happen before any work in flight on the lost link is abandoned.
-    pub(in crate::replica) fn freeze_for_fencing(&mut self, peer: PeerIndex) {
-        if self.lease.freeze() {
-            let name = self.peers[peer].settings.name.clone();
-            self.log(LogLevel::Warn, format!("I/O is suspended until {name} is fenced"));
         }
     }
 
@@ -138,13 +90,14 @@ impl Resource {
             return;
         }
         if self.volumes.iter().all(|volume| volume.disk_state < DiskState::Consistent) {
-            self.log(LogLevel::Warn, "Not fencing peer, I'm not even Consistent myself.");
+            self.out.log(LogLevel::Warn, "Not fencing peer, I'm not even Consistent myself.");
             return self.thaw("this node has no usable data to continue with");
         }
-        self.peers[peer].changes.fence = self.run_handler(Handler::FencePeer, None, Some(peer));
+        self.peers[peer].changes.fence =
+            self.commands.run_handler(&mut self.out, &self.settings, Handler::FencePeer, None, Some(peer));
         if self.peers[peer].changes.fence.is_none() {
             let name = self.peers[peer].settings.name.clone();
-            self.log(LogLevel::Error, format!("{name} cannot be fenced: no fence-peer handler is configured"));
+            self.out.log(LogLevel::Error, format!("{name} cannot be fenced: no fence-peer handler is configured"));
             self.peers[peer].changes.fence_result = Some("no fence-peer handler is configured".into());
         }
     }
@@ -158,11 +111,11 @@ impl Resource {
         let ended = describe_exit(exit);
         self.peers[peer].changes.fence_result = Some(format!("the fence-peer handler {ended}"));
         let Some((verdict, words)) = interpret_exit_code(exit, is_good) else {
-            return self.log(LogLevel::Error, format!("fence-peer helper broken: it {ended}"));
+            return self.out.log(LogLevel::Error, format!("fence-peer helper broken: it {ended}"));
         };
-        self.log(LogLevel::Info, format!("fence-peer helper {ended} ({words})"));
+        self.out.log(LogLevel::Info, format!("fence-peer helper {ended} ({words})"));
         if exit == Some(7) && self.peers[peer].settings.fencing != Fencing::ResourceAndStonith {
-            self.log(LogLevel::Error, "fence-peer returned 7, and fencing is not resource-and-stonith");
+            self.out.log(LogLevel::Error, "fence-peer returned 7, and fencing is not resource-and-stonith");
         }
         self.apply_fence_result(peer, verdict);
     }
@@ -172,7 +125,12 @@ impl Resource {
         self.give_up_kept_writes(peer);
         let was_reported = self.lease.clear_peer_loss(peer);
         self.out.needs_another_pass = true;
-        if was_reported && self.volumes.indices().any(|volume| self.begins_without_handshake(volume, peer)) {
+        if was_reported
+            && self
+                .volumes
+                .indices()
+                .any(|volume| self.peers[peer].volumes[volume].begins_without_handshake(self.view(volume, peer)))
+        {
             // The peer was only about to join the in-sync set, so the cluster log did not advance, which would have
             // ended the connection.
             self.lose_connection(
@@ -200,7 +158,7 @@ impl Resource {
             };
             if let Err(refusal) = self.change(volume, peer, new, Origin::Requested) {
                 let number = self.volumes[volume].settings.number;
-                self.log(
+                self.out.log(
                     LogLevel::Warn,
                     format!("volume {number}: cannot apply the result of fencing the peer: {refusal}"),
                 );
@@ -227,24 +185,15 @@ impl Resource {
         }
         let pairs = || self.peers.indices().flat_map(|peer| self.volumes.indices().map(move |volume| (volume, peer)));
         if pairs().all(|(volume, peer)| {
-            self.view(volume, peer).pdsk <= DiskState::Outdated && self.is_peer_disconnected(peer)
+            self.view(volume, peer).pdsk <= DiskState::Outdated && self.peers[peer].is_peer_disconnected()
         }) {
             return self.thaw("the peer is not in use");
         }
-        if pairs().all(|(volume, peer)| self.is_peer_replicating_again(volume, peer)) {
+        if pairs()
+            .all(|(volume, peer)| self.peers[peer].volumes[volume].is_peer_replicating_again(self.view(volume, peer)))
+        {
             self.thaw("the peer is back");
         }
-    }
-
-    fn is_peer_disconnected(&self, peer: PeerIndex) -> bool {
-        self.peers[peer].link().is_none()
-    }
-
-    /// True if the peer is connected again and either lacks nothing, or its own superblock shows that it lacks data.
-    fn is_peer_replicating_again(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let (view, at) = (self.view(volume, peer), &self.peers[peer].volumes[volume]);
-        let is_settled = view.conn == ConnectionState::Connected || !at.handshake.target_may_be_done;
-        view.conn >= ConnectionState::Connected && (is_settled || !at.handshake.generation_due)
     }
 
     /// Ends a fencing freeze. Volumes that continue without the peer first start a new generation, and their replies
@@ -255,7 +204,7 @@ impl Resource {
         }
         self.peers.indices().for_each(|peer| self.give_up_kept_writes(peer));
         self.lease.thaw();
-        self.log(LogLevel::Info, format!("I/O is no longer suspended by fencing: {why}"));
+        self.out.log(LogLevel::Info, format!("I/O is no longer suspended by fencing: {why}"));
         for peer in self.peers.indices() {
             for volume in self.volumes.indices() {
                 let is_due = std::mem::take(&mut self.peers[peer].volumes[volume].handshake.generation_due);
@@ -288,13 +237,17 @@ impl Resource {
             view.disk == DiskState::UpToDate && view.pdsk == DiskState::UpToDate
         };
         if self.peers[peer].settings.fencing != Fencing::DontCare && self.volumes.indices().all(is_good) {
-            self.run_handler(Handler::UnfencePeer, None, Some(peer));
+            self.commands.run_handler(&mut self.out, &self.settings, Handler::UnfencePeer, None, Some(peer));
         }
     }
+}
 
+impl Commands {
     /// Runs `pri-on-incon-degr` when a Primary has just lost its last UpToDate disk.
     pub(in crate::replica) fn run_degraded_primary_handler(
         &mut self,
+        out: &mut Output,
+        settings: &Settings,
         volume: VolumeIndex,
         peer: PeerIndex,
         old: View,
@@ -304,7 +257,79 @@ impl Resource {
             view.role == Role::Primary && view.disk < DiskState::UpToDate && view.pdsk < DiskState::UpToDate
         };
         if has_none(new) && !has_none(old) {
-            self.run_handler(Handler::PriOnInconDegr, Some(volume), Some(peer));
+            self.run_handler(out, settings, Handler::PriOnInconDegr, Some(volume), Some(peer));
+        }
+    }
+}
+
+impl PeerVolume {
+    /// True if the peer is connected again and either lacks nothing, or its own superblock shows that it lacks data.
+    fn is_peer_replicating_again(&self, view: View) -> bool {
+        let is_settled = view.conn == ConnectionState::Connected || !self.handshake.target_may_be_done;
+        view.conn >= ConnectionState::Connected && (is_settled || !self.handshake.generation_due)
+    }
+}
+
+impl Peer {
+    fn is_peer_disconnected(&self) -> bool {
+        self.link().is_none()
+    }
+}
+
+impl LeaseState {
+    /// Freezes replies. This must happen before any work in flight on the lost link is abandoned.
+    pub(in crate::replica) fn freeze_for_fencing(&mut self, out: &mut Output, peer: &Peer) {
+        if self.freeze() {
+            let name = peer.settings.name.clone();
+            out.log(LogLevel::Warn, format!("I/O is suspended until {name} is fenced"));
+        }
+    }
+}
+
+impl Peers {
+    /// True if an attaching consistent disk needs the peer, the fence handler or the cluster log to confirm that it is
+    /// UpToDate.
+    pub(in crate::replica) fn needs_fence(&self, role: Role, lease: &LeaseState, volume: &Volume) -> bool {
+        let awaits_record = lease.gate().is_managed() && role == Role::Secondary && lease.is_in_sync_set().is_none();
+        awaits_record
+            || self
+                .indices()
+                .any(|peer| self[peer].settings.fencing != Fencing::DontCare && !volume.was_peer_outdated(&self[peer]))
+    }
+
+    /// Derives from the metadata how this node last went down. Must run before the metadata is rewritten.
+    pub(in crate::replica) fn load_last_shutdown(&mut self, role: Role, local: &Volume, volume: VolumeIndex) {
+        for peer in self.indices() {
+            self[peer].volumes[volume].handshake.last_shutdown = local.last_shutdown(role, &self[peer]);
+        }
+    }
+}
+
+impl Volume {
+    /// The strictest fencing policy of all peers, for the state rules. A volume without a disk gets `dont-care`.
+    pub(in crate::replica) fn fencing_rule(&self, peers: &Peers) -> Fencing {
+        let policies = peers.iter().map(|peer| peer.settings.fencing);
+        policies.max().filter(|_| self.disk_state >= DiskState::Inconsistent).unwrap_or_default()
+    }
+
+    /// True if the local metadata records the peer's disk as outdated.
+    fn was_peer_outdated(&self, peer: &Peer) -> bool {
+        let index = self.generation_index(peer);
+        let disk = self.disk.as_ref();
+        disk.is_some_and(|disk| disk.superblock.peer_flag(index, PeerFlags::OUTDATED))
+    }
+
+    fn last_shutdown(&self, role: Role, peer: &Peer) -> Parting {
+        let index = self.generation_index(peer);
+        let crashed_alone = self.disk.as_ref().is_some_and(|disk| {
+            let was_connected = disk.superblock.peer_flag(index, PeerFlags::CONNECTED);
+            disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND) && !was_connected
+        });
+        match self.was_peer_outdated(peer) {
+            true => Parting::PeerOutdated,
+            // A Primary that attaches a disk has not crashed.
+            false if crashed_alone && role != Role::Primary => Parting::Alone,
+            false => Parting::Ordinary,
         }
     }
 }

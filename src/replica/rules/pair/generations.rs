@@ -12,13 +12,17 @@ use crate::generation::{self, HistoryRules, Tuple};
 use crate::metadata::layout::Format;
 use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::{Peer, PeerVolume};
 use crate::replica::rules::pair::verify::is_verify;
+use crate::replica::settings::Settings;
 use crate::replica::state::View;
 use crate::replica::state::tenure::OnLoss;
+use crate::replica::volume::Volume;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{Packet, UuidFlags, Uuids};
 
@@ -39,19 +43,6 @@ fn loses_resync_target(old: View, new: View) -> bool {
 }
 
 impl Resource {
-    pub(in crate::replica) fn history_rules(&self, volume: VolumeIndex) -> HistoryRules {
-        match self.volumes[volume].disk.as_ref().map(|disk| disk.superblock.format) {
-            Some(Format::V09) => HistoryRules::V09 { own: self.settings.node_id, in_step: 0 },
-            Some(Format::V08) | None => HistoryRules::V08,
-        }
-    }
-
-    /// The index of the peer's entry in the superblock's generation set.
-    pub(in crate::replica) fn generation_index(&self, volume: VolumeIndex, peer: PeerIndex) -> usize {
-        let node = self.peers[peer].settings.node_id.index();
-        self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.peer_index(node))
-    }
-
     pub(in crate::replica) fn generation_after_change(
         &mut self,
         volume: VolumeIndex,
@@ -89,7 +80,7 @@ impl Resource {
         }
         if old.pdsk == DiskState::Inconsistent && new.pdsk == DiskState::UpToDate && new.disk < DiskState::Inconsistent
         {
-            self.wait_for_target_uuid(volume, peer);
+            self.volumes[volume].wait_for_target_uuid(self.out.now, self.role, &self.peers[peer].volumes[volume]);
         }
         if new.conn >= ConnectionState::Connected && new.pdsk <= DiskState::Failed {
             // A peer without a disk starts no generation, so stop waiting.
@@ -145,7 +136,7 @@ impl Resource {
         match self.on_replica_lost(peer) {
             OnLoss::Continue => self.begin_generation_alone(volume, peer),
             OnLoss::Wait => {
-                let is_due = self.needs_generation(volume, peer);
+                let is_due = self.volumes[volume].needs_generation(&self.peers[peer], volume);
                 self.peers[peer].volumes[volume].handshake.generation_due |= is_due;
             }
         }
@@ -159,25 +150,6 @@ impl Resource {
         if is_peer_current && (view.disk, view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate) {
             self.continue_alone(volume, peer);
         }
-    }
-
-    /// True if this node is starting a resync as source, and the target has not yet shown that its superblock has left
-    /// the shared generation.
-    pub(in crate::replica) fn target_may_be_equal(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        use ConnectionState as C;
-        let conn = self.view(volume, peer).conn;
-        let is_source = matches!(conn, C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS);
-        is_source
-            && (self.needs_generation(volume, peer)
-                || self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed)
-    }
-
-    /// True if the peer may hold the current generation as good data, so that writing alone needs a new one.
-    fn needs_generation(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let index = self.generation_index(volume, peer);
-        let disk = self.volumes[volume].disk.as_ref();
-        let counts = disk.is_none_or(|disk| !disk.superblock.generations.bitmap[index].is_none());
-        self.peers[peer].volumes[volume].handshake.target_may_be_done || !counts
     }
 
     /// Starts the generations deferred by a freeze, for a peer that ignores the bitmap between equal generations.
@@ -202,7 +174,7 @@ impl Resource {
 
     /// True if the peer's last reported current generation equals the local one.
     pub(super) fn has_same_generation(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let (own, theirs) = (self.own_tuple(volume, peer), self.peer_tuple(volume, peer));
+        let (own, theirs) = (self.own_tuple(volume, peer), self.peers[peer].volumes[volume].peer_tuple());
         own.zip(theirs).is_some_and(|(own, theirs)| own.current.same_as(theirs.current))
     }
 
@@ -214,8 +186,8 @@ impl Resource {
         if old != DiskState::UpToDate {
             return self.set_distinct_exposed_generation(volume, peer);
         }
-        let index = self.generation_index(volume, peer);
-        let theirs = self.peer_tuple(volume, peer);
+        let index = self.volumes[volume].generation_index(&self.peers[peer]);
+        let theirs = self.peers[peer].volumes[volume].peer_tuple();
         let state = &mut self.volumes[volume];
         let Some(disk) = state.disk.as_ref() else { return };
         let generations = &disk.superblock.generations;
@@ -232,7 +204,7 @@ impl Resource {
         let at = &self.peers[peer];
         let lacks = disk.bitmap.count(disk.slot(at.settings.node_id.index())) > 0 && at.link().is_none();
         if lacks && self.role == Role::Primary && (lacks_new_uuid || at.volumes[volume].handshake.generation_due) {
-            self.note_lost_write(volume);
+            self.volumes[volume].note_lost_write(&mut self.out);
         }
     }
 
@@ -240,7 +212,7 @@ impl Resource {
     /// peer's last generation, unless this node is disconnected and has started a successor of it.
     fn set_distinct_exposed_generation(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let theirs = self.peers[peer].volumes[volume].handshake.known_generation().unwrap_or_default();
-        let is_peer_disconnected = self.peer_tuple(volume, peer).is_none();
+        let is_peer_disconnected = self.peers[peer].volumes[volume].peer_tuple().is_none();
         let own = self.own_tuple(volume, peer).filter(|own| is_peer_disconnected && !own.bitmap.is_none());
         let state = &mut self.volumes[volume];
         state.generations.exposed = own.filter(|own| own.bitmap.same_as(theirs)).map_or(theirs, |own| own.current);
@@ -253,20 +225,11 @@ impl Resource {
     fn wait_for_peer_uuid(&mut self, volume: VolumeIndex, peer: PeerIndex, old: DiskState) {
         let view = self.view(volume, peer);
         let is_served = view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate;
-        let begins_one = self.peer_tuple(volume, peer).is_some_and(|theirs| theirs.bitmap.is_none());
+        let begins_one = self.peers[peer].volumes[volume].peer_tuple().is_some_and(|theirs| theirs.bitmap.is_none());
         // A disk that failed a write may also fail to record that.
         let reports_good_disk = old == DiskState::UpToDate
-            || (view.conn == ConnectionState::Connected && self.replies_await_superblock(volume));
+            || (view.conn == ConnectionState::Connected && self.volumes[volume].replies_await_superblock());
         if self.role == Role::Primary && reports_good_disk && is_served && begins_one {
-            self.volumes[volume].generations.peer_uuid_deadline = Some(self.out.now + PEER_UUID_TIMEOUT);
-        }
-    }
-
-    /// Like `wait_for_peer_uuid`, for a resync source that lost its disk and whose target turns out to have finished.
-    fn wait_for_target_uuid(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let exposed = self.volumes[volume].generations.exposed;
-        let has_new_uuid = |theirs: Tuple| theirs.current.same_as(exposed) && !theirs.bitmap.is_none();
-        if self.role == Role::Primary && !self.peer_tuple(volume, peer).is_some_and(has_new_uuid) {
             self.volumes[volume].generations.peer_uuid_deadline = Some(self.out.now + PEER_UUID_TIMEOUT);
         }
     }
@@ -281,7 +244,8 @@ impl Resource {
     pub(in crate::replica) fn on_peer_uuid_timer(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].generations.peer_uuid_deadline.is_some_and(|until| until <= self.out.now) {
             let number = self.volumes[volume].settings.number;
-            self.log(LogLevel::Warn, format!("volume {number}: the peer did not start a new generation for its disk"));
+            self.out
+                .log(LogLevel::Warn, format!("volume {number}: the peer did not start a new generation for its disk"));
             self.stop_waiting_for_peer_uuid(volume);
         }
     }
@@ -303,7 +267,10 @@ impl Resource {
         if !std::mem::take(&mut self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed) {
             return;
         }
-        let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
+        let (rules, index) = (
+            self.volumes[volume].history_rules(&self.settings),
+            self.volumes[volume].generation_index(&self.peers[peer]),
+        );
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             generation::resync_finished_source(&mut disk.superblock.generations, index, rules);
         }
@@ -347,7 +314,7 @@ impl Resource {
             self.peers[peer].volumes[volume].handshake.generation_due = false;
             self.begin_generation_after_sync(volume, peer);
         }
-        is_source && self.replies_await_superblock(volume)
+        is_source && self.volumes[volume].replies_await_superblock()
     }
 
     /// True if `begin_generation_before_resync` is still due. No write starts meanwhile, but one from before the handshake may be in
@@ -372,7 +339,7 @@ impl Resource {
 
     /// Starts a new generation unless the peer's bitmap UUID is already set.
     fn begin_generation_if_none(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let index = self.generation_index(volume, peer);
+        let index = self.volumes[volume].generation_index(&self.peers[peer]);
         let counts =
             self.volumes[volume].disk.as_ref().is_none_or(|disk| !disk.superblock.generations.bitmap[index].is_none());
         if !counts {
@@ -382,8 +349,13 @@ impl Resource {
 
     /// Starts a new generation. Replies wait until it is durable.
     pub(in crate::replica) fn begin_generation(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
-        let given = self.volumes[volume].generations.next_uuid.take().or_else(|| self.interim_generation(volume));
+        let (rules, index) = (
+            self.volumes[volume].history_rules(&self.settings),
+            self.volumes[volume].generation_index(&self.peers[peer]),
+        );
+        let given = self.volumes[volume].generations.next_uuid.take().or_else(|| {
+            self.commands.interim_generation(self.role, &self.lease, &mut self.random, &self.volumes[volume], volume)
+        });
         let mut random = given.map_or_else(|| self.random.next_u64(), |given| given.0);
         let primary = self.role == Role::Primary;
         let view = self.view(volume, peer);
@@ -412,7 +384,7 @@ impl Resource {
         {
             return;
         }
-        if self.lease.gate().is_managed() || self.needs_generation(volume, peer) {
+        if self.lease.gate().is_managed() || self.volumes[volume].needs_generation(&self.peers[peer], volume) {
             self.peers[peer].volumes[volume].handshake.target_may_be_done = true;
             return;
         }
@@ -430,7 +402,7 @@ impl Resource {
         self.volumes[volume].requests.awaited_superblock = version;
         self.volumes[volume].after_superblock(Then::SendGeneration);
         let number = self.volumes[volume].settings.number;
-        self.log(LogLevel::Info, format!("volume {number}: new data generation {current}"));
+        self.out.log(LogLevel::Info, format!("volume {number}: new data generation {current}"));
         self.out.actions.push(crate::replica::action::Action::NoteGeneration {
             volume: volume.0,
             generation: current,
@@ -491,21 +463,6 @@ impl Resource {
         self.send(peer, Stream::Data, volume, &Packet::Uuids(uuids));
     }
 
-    /// The peer's generation UUIDs and flags from its last P_UUIDS.
-    pub(in crate::replica) fn peer_tuple(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Tuple> {
-        let uuids = self.peers[peer].volumes[volume].handshake.uuids.as_ref()?;
-        Some(Tuple {
-            current: uuids.current,
-            bitmap: uuids.bitmap,
-            history: uuids.history,
-            changed_blocks: uuids.dirty_bits,
-            crashed_primary: uuids.flags.contains(UuidFlags::CRASHED_PRIMARY),
-            discard_my_data: uuids.flags.contains(UuidFlags::DISCARD_MY_DATA),
-            inconsistent: uuids.flags.contains(UuidFlags::INCONSISTENT),
-            skip_initial_sync: uuids.flags.contains(UuidFlags::SKIP_INITIAL_SYNC),
-        })
-    }
-
     /// Sets the cached copy of the peer's generations to the local ones, after a resync has made them equal.
     pub(super) fn copy_generations_to_peer_cache(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Some(own) = self.own_tuple(volume, peer) else { return };
@@ -564,7 +521,7 @@ impl Resource {
             }
         }
         let fresh = self.own_tuple(volume, peer).is_some_and(|own| own.current.is_just_created());
-        if skip && fresh && view.conn == ConnectionState::Connected && self.version(peer) >= 90 {
+        if skip && fresh && view.conn == ConnectionState::Connected && self.peers[peer].version() >= 90 {
             self.adopt_skipped_sync(volume, peer, current);
         }
     }
@@ -577,15 +534,7 @@ impl Resource {
         let disk_arrives =
             view.pdsk < DiskState::Inconsistent || matches!(view.pdsk, DiskState::Outdated | DiskState::Consistent);
         (disk_arrives || self.peers[peer].volumes[volume].handshake.went_ahead)
-            && self.is_other_than_exposed(volume, peer)
-    }
-
-    /// True if this node is a diskless Primary and the peer has reported a generation other than the exposed one.
-    pub(super) fn is_other_than_exposed(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let exposed = self.volumes[volume].generations.exposed;
-        let current = self.peers[peer].volumes[volume].handshake.known_generation();
-        let is_other = !exposed.is_none() && current.is_some_and(|current| !exposed.same_as(current));
-        self.role == Role::Primary && self.volumes[volume].disk_state < DiskState::Inconsistent && is_other
+            && self.volumes[volume].is_other_than_exposed(self.role, &self.peers[peer].volumes[volume])
     }
 
     fn adopt_skipped_sync(
@@ -594,14 +543,82 @@ impl Resource {
         peer: PeerIndex,
         current: crate::model::generation_id::GenerationId,
     ) {
-        let index = self.generation_index(volume, peer);
+        let index = self.volumes[volume].generation_index(&self.peers[peer]);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         generation::adopt_skip_initial_sync(&mut disk.superblock.generations, index, current);
         (0..disk.bitmap.slots()).for_each(|slot| disk.bitmap.clear_all(slot));
         let number = self.volumes[volume].settings.number;
-        self.log(LogLevel::Info, format!("volume {number}: accepted generation {current}, initial sync skipped"));
+        self.out.log(LogLevel::Info, format!("volume {number}: accepted generation {current}, initial sync skipped"));
         let view = self.view(volume, peer);
         self.force_change(volume, peer, View { disk: DiskState::UpToDate, pdsk: DiskState::UpToDate, ..view });
         self.after_superblock(volume, Then::TargetFinished(peer));
+    }
+}
+
+impl PeerVolume {
+    /// The peer's generation UUIDs and flags from its last P_UUIDS.
+    pub(in crate::replica) fn peer_tuple(&self) -> Option<Tuple> {
+        let uuids = self.handshake.uuids.as_ref()?;
+        Some(Tuple {
+            current: uuids.current,
+            bitmap: uuids.bitmap,
+            history: uuids.history,
+            changed_blocks: uuids.dirty_bits,
+            crashed_primary: uuids.flags.contains(UuidFlags::CRASHED_PRIMARY),
+            discard_my_data: uuids.flags.contains(UuidFlags::DISCARD_MY_DATA),
+            inconsistent: uuids.flags.contains(UuidFlags::INCONSISTENT),
+            skip_initial_sync: uuids.flags.contains(UuidFlags::SKIP_INITIAL_SYNC),
+        })
+    }
+}
+
+impl Peer {
+    /// True if this node is starting a resync as source, and the target has not yet shown that its superblock has left
+    /// the shared generation.
+    pub(in crate::replica) fn target_may_be_equal(&self, view: View, local: &Volume, volume: VolumeIndex) -> bool {
+        use ConnectionState as C;
+        let conn = view.conn;
+        let is_source = matches!(conn, C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS);
+        is_source && (local.needs_generation(self, volume) || self.volumes[volume].handshake.equal_start_unconfirmed)
+    }
+}
+
+impl Volume {
+    pub(in crate::replica) fn history_rules(&self, settings: &Settings) -> HistoryRules {
+        match self.disk.as_ref().map(|disk| disk.superblock.format) {
+            Some(Format::V09) => HistoryRules::V09 { own: settings.node_id, in_step: 0 },
+            Some(Format::V08) | None => HistoryRules::V08,
+        }
+    }
+
+    /// The index of the peer's entry in the superblock's generation set.
+    pub(in crate::replica) fn generation_index(&self, peer: &Peer) -> usize {
+        let node = peer.settings.node_id.index();
+        self.disk.as_ref().map_or(0, |disk| disk.peer_index(node))
+    }
+
+    /// True if the peer may hold the current generation as good data, so that writing alone needs a new one.
+    fn needs_generation(&self, peer: &Peer, volume: VolumeIndex) -> bool {
+        let index = self.generation_index(peer);
+        let disk = self.disk.as_ref();
+        let counts = disk.is_none_or(|disk| !disk.superblock.generations.bitmap[index].is_none());
+        peer.volumes[volume].handshake.target_may_be_done || !counts
+    }
+
+    /// Like `wait_for_peer_uuid`, for a resync source that lost its disk and whose target turns out to have finished.
+    fn wait_for_target_uuid(&mut self, now: Instant, role: Role, at: &PeerVolume) {
+        let exposed = self.generations.exposed;
+        let has_new_uuid = |theirs: Tuple| theirs.current.same_as(exposed) && !theirs.bitmap.is_none();
+        if role == Role::Primary && !at.peer_tuple().is_some_and(has_new_uuid) {
+            self.generations.peer_uuid_deadline = Some(now + PEER_UUID_TIMEOUT);
+        }
+    }
+
+    /// True if this node is a diskless Primary and the peer has reported a generation other than the exposed one.
+    pub(super) fn is_other_than_exposed(&self, role: Role, at: &PeerVolume) -> bool {
+        let exposed = self.generations.exposed;
+        let current = at.handshake.known_generation();
+        let is_other = !exposed.is_none() && current.is_some_and(|current| !exposed.same_as(current));
+        role == Role::Primary && self.disk_state < DiskState::Inconsistent && is_other
     }
 }

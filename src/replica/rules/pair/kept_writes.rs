@@ -24,6 +24,9 @@ use crate::replica::Resource;
 use crate::replica::action::{Action, LogLevel};
 use crate::replica::connection::link::Link;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::replica::lease::state::LeaseState;
+use crate::replica::peer::Peers;
+use crate::replica::state::View;
 
 /// The unconfirmed writes to resend if the peer reconnects in time.
 #[derive(Debug)]
@@ -37,13 +40,8 @@ impl Resource {
     /// The peer's incarnation, if it has every acknowledged write and no disconnect or loss report is pending. Call it
     /// before the link ends.
     pub(in crate::replica) fn in_sync_incarnation(&self, peer: PeerIndex, link: &Link) -> Option<Incarnation> {
-        let has_all = self.volumes.indices().all(|volume| self.is_peer_current(volume, peer));
+        let has_all = self.volumes.indices().all(|volume| self.view(volume, peer).is_peer_current());
         link.incarnation().filter(|_| has_all && !link.is_peer_disconnecting() && !self.lease.awaits_manager())
-    }
-
-    pub(in crate::replica) fn is_peer_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let view = self.view(volume, peer);
-        (view.conn, view.peer, view.pdsk) == (ConnectionState::Connected, Role::Secondary, DiskState::UpToDate)
     }
 
     /// True if nothing has changed since the peer was lost, so that it can lack only its unconfirmed writes.
@@ -70,25 +68,15 @@ impl Resource {
         are_unordered: bool,
     ) -> Vec<WriteKey> {
         let Some(start) = start.filter(|_| self.is_unchanged_since_loss(peer)) else { return writes };
-        let overlapping = self.overlapping_acknowledged(&writes);
+        let overlapping = self.requests.overlapping_acknowledged(&writes);
         let is_safe = overlapping.is_empty()
-            || are_unordered && self.update_overwritten(peer, &overlapping).is_some_and(|too_long| too_long.is_empty());
+            || are_unordered
+                && self.requests.update_overwritten(peer, &overlapping).is_some_and(|too_long| too_long.is_empty());
         if !is_safe {
             return writes;
         }
         self.peers[peer].kept = Some(KeptWrites { start, writes });
         Vec::new()
-    }
-
-    /// True if writes await retransmission to any peer. No other write may start before them.
-    pub(in crate::replica) fn keeps_writes(&self) -> bool {
-        self.peers.iter().any(|peer| peer.kept.is_some())
-    }
-
-    /// True if this handshake outcome is allowed. A peer reported as lost must stay consistent while in the in-sync
-    /// set, so it may need no resync or UUID repair.
-    pub(in crate::replica) fn may_accept_outcome(&self, peer: PeerIndex, verdict: Verdict, outcome: Outcome) -> bool {
-        !self.lease.is_peer_loss_reported(peer) || outcome == Outcome::NoSync && verdict.repair.is_none()
     }
 
     /// Resends the kept writes once the same peer is back in sync, or stops keeping them if anything has changed.
@@ -99,13 +87,13 @@ impl Resource {
         let is_other =
             self.peers[peer].link().and_then(|link| link.incarnation()).is_some_and(|start| start != kept.start);
         let has_changed = |volume: VolumeIndex| {
-            self.view(volume, peer).conn >= ConnectionState::Connected && !self.is_peer_current(volume, peer)
+            self.view(volume, peer).conn >= ConnectionState::Connected && !self.view(volume, peer).is_peer_current()
         };
         let is_too_long = |write: &WriteKey| {
             let write = &self.requests.writes[*write];
-            self.piece_limit(write.volume, peer, &write.content) < write.range.bytes()
+            self.peers[peer].piece_limit(write.volume, &write.content) < write.range.bytes()
         };
-        let is_back = volumes().all(|volume| self.is_peer_current(volume, peer));
+        let is_back = volumes().all(|volume| self.view(volume, peer).is_peer_current());
         let has_lower_limit = is_back && kept.writes.iter().any(is_too_long);
         if is_other || has_lower_limit || !self.is_unchanged_since_loss(peer) || volumes().any(has_changed) {
             self.give_up_kept_writes(peer);
@@ -117,7 +105,7 @@ impl Resource {
     fn resend(&mut self, peer: PeerIndex) {
         let Some(KeptWrites { mut writes, .. }) = self.peers[peer].kept.take() else { return };
         let name = self.peers[peer].settings.name.clone();
-        self.log(
+        self.out.log(
             LogLevel::Info,
             format!("{name} reconnected in time: retransmitting {} unconfirmed writes", writes.len()),
         );
@@ -148,5 +136,26 @@ impl Resource {
             self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
             self.out.needs_another_pass = true;
         }
+    }
+}
+
+impl LeaseState {
+    /// True if this handshake outcome is allowed. A peer reported as lost must stay consistent while in the in-sync
+    /// set, so it may need no resync or UUID repair.
+    pub(in crate::replica) fn may_accept_outcome(&self, peer: PeerIndex, verdict: Verdict, outcome: Outcome) -> bool {
+        !self.is_peer_loss_reported(peer) || outcome == Outcome::NoSync && verdict.repair.is_none()
+    }
+}
+
+impl Peers {
+    /// True if writes await retransmission to any peer. No other write may start before them.
+    pub(in crate::replica) fn keeps_writes(&self) -> bool {
+        self.iter().any(|peer| peer.kept.is_some())
+    }
+}
+
+impl View {
+    pub(in crate::replica) fn is_peer_current(&self) -> bool {
+        (self.conn, self.peer, self.pdsk) == (ConnectionState::Connected, Role::Secondary, DiskState::UpToDate)
     }
 }

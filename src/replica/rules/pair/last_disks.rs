@@ -29,7 +29,11 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::output::Output;
+use crate::replica::peer::{PeerVolume, Peers};
+use crate::replica::settings::Settings;
 use crate::replica::state::View;
+use crate::replica::volume::Volume;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{Packet, UuidFlags, Uuids};
 
@@ -88,7 +92,7 @@ fn decode(uuids: &Uuids) -> LastDisk {
 impl Resource {
     /// Whether both ends of this connection send and use the records.
     pub(in crate::replica) fn exchanges_last_disk(&self, peer: PeerIndex) -> bool {
-        self.tracks_last_disks() && self.has_feature(peer, Features::LAST_DISK)
+        self.tracks_last_disks() && self.peers[peer].has_feature(Features::LAST_DISK)
     }
 
     pub(in crate::replica) fn tracks_last_disks(&self) -> bool {
@@ -115,7 +119,10 @@ impl Resource {
 
     /// Records the disk that is or was in `state`, unless its generation is not durable yet.
     pub(in crate::replica) fn record_own_disk(&mut self, volume: VolumeIndex, state: DiskState) {
-        let Some(own) = self.own_identifiers(volume).filter(|_| !self.replies_await_superblock(volume)) else { return };
+        let Some(own) = self.own_identifiers(volume).filter(|_| !self.volumes[volume].replies_await_superblock())
+        else {
+            return;
+        };
         match state {
             DiskState::Inconsistent => self.volumes[volume].generations.last_disks.own = LastDisk::NothingNewer,
             state if state > DiskState::Inconsistent => {
@@ -144,7 +151,7 @@ impl Resource {
             return;
         }
         let counts = self.tracks_last_disks()
-            && self.has_feature(peer, Features::WORDS)
+            && self.peers[peer].has_feature(Features::WORDS)
             && !uuids.flags.contains(UuidFlags::INCONSISTENT);
         let peer_sends_records = self.exchanges_last_disk(peer);
         let records = &mut self.volumes[volume].generations.last_disks;
@@ -152,32 +159,10 @@ impl Resource {
         records.peer_sends_records = peer_sends_records;
     }
 
-    /// The peer has sent the record of its detached disk.
-    pub(in crate::replica) fn on_last_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, uuids: &Uuids) {
-        let record = decode(uuids);
-        self.peers[peer].volumes[volume].handshake.detached_disk = record;
-        let records = &mut self.volumes[volume].generations.last_disks;
-        records.peer_sends_records = true;
-        match record {
-            LastDisk::Exact(_) | LastDisk::NothingNewer => records.peer = record.tuple(),
-            LastDisk::Recorded(tuple) if records.peer.is_none_or(|seen| supersedes(&tuple, &seen)) => {
-                records.peer = Some(tuple);
-            }
-            LastDisk::Recorded(_) | LastDisk::Unknown => {}
-        }
-    }
-
     /// Sends the record of this node's disk if that is not attached. A state packet follows.
     pub(in crate::replica) fn send_last_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.volumes[volume].disk_state < DiskState::Negotiating && self.exchanges_last_disk(peer) {
-            self.send(peer, Stream::Data, volume, &Packet::Uuids(encode(self.own_record(volume))));
-        }
-    }
-
-    fn own_record(&self, volume: VolumeIndex) -> LastDisk {
-        match self.volumes[volume].generations.last_disks.own {
-            LastDisk::Unknown if self.is_client(volume) => LastDisk::NothingNewer,
-            record => record,
+            self.send(peer, Stream::Data, volume, &Packet::Uuids(encode(self.volumes[volume].own_record())));
         }
     }
 
@@ -198,7 +183,7 @@ impl Resource {
 impl Resource {
     /// Whether the peer's disk was last seen with data that this node's disk lacks.
     pub(in crate::replica) fn is_known_stale(&self, volume: VolumeIndex) -> bool {
-        if self.is_multi_copy() {
+        if !self.rules.compare_generations() {
             return false;
         }
         let Some((own, peer)) = self.own_identifiers(volume).zip(self.volumes[volume].generations.last_disks.peer)
@@ -216,16 +201,10 @@ impl Resource {
         for volume in self.volumes.indices() {
             let is_trusted = self.volumes[volume].disk_state > DiskState::Outdated;
             if is_alone && is_trusted && self.role == Role::Secondary && self.is_known_stale(volume) {
-                self.log_stale_disk(volume);
+                self.peers.log_stale_disk(&mut self.out, &self.volumes[volume]);
                 self.set_disk_state(volume, DiskState::Outdated);
             }
         }
-    }
-
-    pub(in crate::replica) fn log_stale_disk(&mut self, volume: VolumeIndex) {
-        let Some(peer) = self.peers.sole_peer() else { return };
-        let (number, name) = (self.volumes[volume].settings.number, &peer.settings.name);
-        self.log(LogLevel::Warn, format!("volume {number}: this disk is Outdated: the disk on {name} has newer data"));
     }
 
     /// Whether the peer's record proves that its detached disk has nothing that this node's disk lacks.
@@ -253,18 +232,6 @@ impl Resource {
             && self.own_identifiers(volume).is_some_and(|own| own.current.same_as(exposed))
     }
 
-    /// A Primary serves again from a disk that failed while the peer's seemed good. That disk may have lost unflushed writes.
-    pub(super) fn report_lost_cache(&mut self, volume: VolumeIndex) {
-        let state = &mut self.volumes[volume];
-        if self.role == Role::Primary
-            && state.generations.disk_missed_writes
-            && state.requests.writes_flushed < state.requests.writes_cached
-        {
-            state.requests.writes_flushed = state.requests.writes_cached;
-            self.note_lost_write(volume);
-        }
-    }
-
     /// Returns the state of this node's disk beside a peer without one. `disk` is what the disk's own metadata says, and
     /// `arrives` is true when the disk or the connection is new. `None`: the disk is stale and this node is Primary.
     pub(super) fn state_with_diskless_peer(
@@ -288,7 +255,7 @@ impl Resource {
             (_, Freshness::Unproven) if !is_stale => disk,
             (Role::Primary, _) => DiskState::UpToDate,
             _ if is_stale || freshness == Freshness::Stale => {
-                self.log_stale_disk(volume);
+                self.peers.log_stale_disk(&mut self.out, &self.volumes[volume]);
                 DiskState::Outdated
             }
             (_, Freshness::Diverged) if arrives => DiskState::Consistent,
@@ -309,8 +276,8 @@ impl Resource {
         let is_checked = self.volumes[volume].disk_state < DiskState::Negotiating
             && disk >= DiskState::Consistent
             && self.exchanges_last_disk(peer);
-        let Some(theirs) = self.peer_tuple(volume, peer).filter(|_| is_checked) else { return disk };
-        let record = self.own_record(volume);
+        let Some(theirs) = self.peers[peer].volumes[volume].peer_tuple().filter(|_| is_checked) else { return disk };
+        let record = self.volumes[volume].own_record();
         match (role, generation::freshness(&theirs, record)) {
             (_, Freshness::Current) => DiskState::UpToDate,
             (Role::Secondary, Freshness::Unproven) if record == LastDisk::Unknown => DiskState::Consistent,
@@ -320,20 +287,11 @@ impl Resource {
         }
     }
 
-    /// The refusal for a Primary that attaches a disk which is not UpToDate while it reaches no other good one.
-    pub(in crate::replica) fn refuse_old_disk_of_primary(&self, volume: VolumeIndex) -> Refusal {
-        let (code, state) = (StateRefusal::NoUpToDateDisk, &self.volumes[volume]);
-        let message =
-            format!("{}: this disk is {}, and this node is Primary", code.text(), state.backing.metadata_disk_state());
-        let next = format!("secondary {}    (unless the peer comes back)", self.settings.name);
-        Refusal::state(code, message).next(next)
-    }
-
     /// Whether this node has begun a generation without a peer that it still sees as UpToDate. That peer has refused a write, and
     /// its state packet has not arrived yet.
     pub(in crate::replica) fn has_generation_unknown_to_peer(&self, volume: VolumeIndex) -> bool {
         self.own_identifiers(volume).is_some_and(|own| !own.bitmap.is_none())
-            && self.sole_peer().is_some_and(|peer| self.is_peer_up_to_date(volume, peer))
+            && self.sole_peer().is_some_and(|peer| self.peers[peer].is_peer_up_to_date(self.view(volume, peer), volume))
     }
 
     /// A Primary with a stale disk has met the node whose detached disk is newer. Its data cannot be replaced while it is Primary.
@@ -348,7 +306,7 @@ impl Resource {
     /// a disk makes it a continuation, so that the Primary recognises it even if the connection ends before it is sent.
     pub(super) fn choose_generation_id(&mut self, volume: VolumeIndex, peer: PeerIndex, random: u64) -> u64 {
         let Some(own) = self.own_identifiers(volume) else { return random };
-        let is_ordinary = !self.is_being_forced(volume)
+        let is_ordinary = !self.commands.is_being_forced(self.role, volume)
             && !own.current.is_just_created()
             && !Mutant::DisklessPrimaryRefusesGeneration.active();
         let records = &mut self.volumes[volume].generations.last_disks;
@@ -395,7 +353,7 @@ impl Resource {
         let is_unused = (old.role, old.disk) == (Role::Primary, DiskState::UpToDate)
             && unused.id.same_as(own.current)
             && unused.parent.same_as(own.bitmap)
-            && (is_unwritten || self.replies_await_superblock(volume));
+            && (is_unwritten || self.volumes[volume].replies_await_superblock());
         if is_unused {
             let state = &mut self.volumes[volume];
             state.generations.exposed = unused.parent;
@@ -409,13 +367,65 @@ impl Resource {
     fn undo_unused_generation(&mut self, volume: VolumeIndex) {
         let Some(unused) = self.volumes[volume].generations.last_disks.unused else { return };
         let Some(peer) = self.sole_peer() else { return };
-        let index = self.generation_index(volume, peer);
+        let index = self.volumes[volume].generation_index(&self.peers[peer]);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let generations = &mut disk.superblock.generations;
         if unused.id.same_as(generations.current) && unused.parent.same_as(generations.bitmap[index]) {
             generations.current = unused.parent.with_primary_flag(generations.current.primary_flag());
             generations.bitmap[index] = GenerationId::NONE;
         }
+    }
+}
+
+impl Peers {
+    pub(in crate::replica) fn log_stale_disk(&self, out: &mut Output, volume: &Volume) {
+        let Some(peer) = self.sole_peer() else { return };
+        let (number, name) = (volume.settings.number, &peer.settings.name);
+        out.log(LogLevel::Warn, format!("volume {number}: this disk is Outdated: the disk on {name} has newer data"));
+    }
+}
+
+impl Volume {
+    /// The peer has sent the record of its detached disk.
+    pub(in crate::replica) fn on_last_disk(&mut self, at: &mut PeerVolume, uuids: &Uuids) {
+        let record = decode(uuids);
+        at.handshake.detached_disk = record;
+        let records = &mut self.generations.last_disks;
+        records.peer_sends_records = true;
+        match record {
+            LastDisk::Exact(_) | LastDisk::NothingNewer => records.peer = record.tuple(),
+            LastDisk::Recorded(tuple) if records.peer.is_none_or(|seen| supersedes(&tuple, &seen)) => {
+                records.peer = Some(tuple);
+            }
+            LastDisk::Recorded(_) | LastDisk::Unknown => {}
+        }
+    }
+
+    fn own_record(&self) -> LastDisk {
+        match self.generations.last_disks.own {
+            LastDisk::Unknown if self.is_client() => LastDisk::NothingNewer,
+            record => record,
+        }
+    }
+
+    /// A Primary serves again from a disk that failed while the peer's seemed good. That disk may have lost unflushed writes.
+    pub(super) fn report_lost_cache(&mut self, out: &mut Output, role: Role) {
+        if role == Role::Primary
+            && self.generations.disk_missed_writes
+            && self.requests.writes_flushed < self.requests.writes_cached
+        {
+            self.requests.writes_flushed = self.requests.writes_cached;
+            self.note_lost_write(out);
+        }
+    }
+
+    /// The refusal for a Primary that attaches a disk which is not UpToDate while it reaches no other good one.
+    pub(in crate::replica) fn refuse_old_disk_of_primary(&self, settings: &Settings) -> Refusal {
+        let code = StateRefusal::NoUpToDateDisk;
+        let message =
+            format!("{}: this disk is {}, and this node is Primary", code.text(), self.backing.metadata_disk_state());
+        let next = format!("secondary {}    (unless the peer comes back)", settings.name);
+        Refusal::state(code, message).next(next)
     }
 }
 

@@ -14,6 +14,7 @@ use crate::replica::Resource;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::lease::state::LeaseState;
 
 /// The reply to a request for a full resync that the next connection will begin. Only with `Features::LAST_DISK`.
 pub(super) const AFTER_RECONNECT: i32 = 2;
@@ -21,11 +22,6 @@ pub(super) const AFTER_RECONNECT: i32 = 2;
 const RECONNECT_REASON: &str = "the invalidated copy leaves the cluster's in-sync set before its resync";
 
 impl Resource {
-    /// Whether a full resync to the peer must wait until the record has dropped the peer's copy.
-    pub(in crate::replica) fn must_drop_peer_first(&self, peer: PeerIndex) -> bool {
-        self.role == Role::Primary && self.lease.gate().counts(peer) && !Mutant::InvalidateInSyncCopy.active()
-    }
-
     /// Marks every block for the peer, unless the peer's copy is the only one in the set.
     pub(super) fn mark_for_full_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) -> Result<(), StateRefusal> {
         if !self.lease.gate().counts_own() || self.lease.awaits_manager() {
@@ -38,7 +34,7 @@ impl Resource {
     /// `invalidate-remote` on the Primary. It is answered when the marks are durable.
     pub(in crate::replica) fn invalidate_in_sync_peer(&mut self, id: CommandId, volume: VolumeIndex, peer: PeerIndex) {
         if let Err(code) = self.mark_for_full_resync(volume, peer) {
-            return self.reply_to_command(id, Err(code.into()));
+            return self.out.reply_to_command(id, Err(code.into()));
         }
         self.volumes[volume].after_pages(Then::Invalidated(id));
         self.lose_connection(peer, ConnectionState::NetworkFailure, RECONNECT_REASON);
@@ -67,8 +63,15 @@ impl Resource {
                 let message =
                     "the copy was not invalidated: a role, disk or connection changed before the resync began";
                 let refusal = Refusal::state(StateRefusal::NeedConnection, message);
-                self.reply_to_command(id, Err(refusal.next(format!("why {}", self.settings.name))));
+                self.out.reply_to_command(id, Err(refusal.next(format!("why {}", self.settings.name))));
             }
         }
+    }
+}
+
+impl LeaseState {
+    /// Whether a full resync to the peer must wait until the record has dropped the peer's copy.
+    pub(in crate::replica) fn must_drop_peer_first(&self, role: Role, peer: PeerIndex) -> bool {
+        role == Role::Primary && self.gate().counts(peer) && !Mutant::InvalidateInSyncCopy.active()
     }
 }

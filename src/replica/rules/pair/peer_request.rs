@@ -14,9 +14,11 @@ use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::Peer;
 use crate::replica::rules::pair::verify::VerifyRange;
 use crate::replica::settings::Fencing;
 use crate::replica::state::{Origin, View, transition};
+use crate::replica::volume::Volumes;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{Packet, StateChange};
 
@@ -85,10 +87,14 @@ impl Resource {
                 Refusal::state(StateRefusal::InTransientState, "another state change is being negotiated; try again");
             return self.on_change_refused(agreement, refusal);
         }
-        let whole = matches!(agreement, RequestedChange::Disconnect(..)) && self.version(peer) >= 100;
+        let whole = matches!(agreement, RequestedChange::Disconnect(..)) && self.peers[peer].version() >= 100;
         self.peers[peer].changes.request = Some(PeerRequest { volume, agreement });
         if whole {
-            self.send_connection(peer, Stream::Data, &Packet::ConnectionStateChangeRequest(change));
+            self.peers[peer].send_connection(
+                &mut self.out,
+                Stream::Data,
+                &Packet::ConnectionStateChangeRequest(change),
+            );
         } else {
             self.send(peer, Stream::Data, volume, &Packet::StateChangeRequest(change));
         }
@@ -150,17 +156,6 @@ impl Resource {
         }
     }
 
-    /// True if the peer's disk is UpToDate and will stay so. A peer with a pending `invalidate-remote` may already have
-    /// discarded its data.
-    pub(in crate::replica) fn is_peer_up_to_date(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        self.view(volume, peer).pdsk == DiskState::UpToDate && !self.is_invalidate_remote_pending(volume, peer)
-    }
-
-    pub(in crate::replica) fn is_invalidate_remote_pending(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let request = self.peers[peer].changes.request.as_ref();
-        request.is_some_and(|it| it.volume == volume && matches!(it.agreement, RequestedChange::InvalidateRemote(_)))
-    }
-
     /// Handles the peer's reply to a state change request.
     pub(in crate::replica) fn on_change_reply(&mut self, peer: PeerIndex, code: i32) {
         if std::mem::take(&mut self.peers[peer].changes.ignores_next_reply) {
@@ -195,10 +190,10 @@ impl Resource {
                 if mode == DisconnectMode::OutdatesLocal {
                     self.outdate_local_disks();
                 }
-                self.reply_to_command(id, Ok(()));
+                self.out.reply_to_command(id, Ok(()));
             }
             RequestedChange::Invalidate(id)
-                if code == AFTER_RECONNECT && self.has_feature(peer, Features::LAST_DISK) =>
+                if code == AFTER_RECONNECT && self.peers[peer].has_feature(Features::LAST_DISK) =>
             {
                 self.await_full_resync(id, volume, peer);
             }
@@ -206,7 +201,7 @@ impl Resource {
                 match self.start_full_sync(volume, peer, ConnectionState::StartingSyncT) {
                     // Once the superblock is durable, the data stays invalidated whatever happens.
                     Ok(()) => self.after_superblock(volume, Then::Answer(id)),
-                    Err(refusal) => self.reply_to_command(id, Err(refusal.into())),
+                    Err(refusal) => self.out.reply_to_command(id, Err(refusal.into())),
                 }
             }
             RequestedChange::InvalidateRemote(id) if self.view(volume, peer).conn > ConnectionState::Connected => {
@@ -217,7 +212,7 @@ impl Resource {
                     ConnectionState::NetworkFailure,
                     "another resync has started in the meantime",
                 );
-                self.reply_to_command(id, Ok(()));
+                self.out.reply_to_command(id, Ok(()));
             }
             RequestedChange::InvalidateRemote(id) => {
                 let begun = self.start_full_sync(volume, peer, ConnectionState::StartingSyncS);
@@ -226,7 +221,7 @@ impl Resource {
                     // The peer has invalidated its data anyway, and does not report that until a resync begins.
                     self.force_change(volume, peer, View { pdsk: DiskState::Inconsistent, ..view });
                 }
-                self.reply_to_command(id, begun.map_err(Refusal::from));
+                self.out.reply_to_command(id, begun.map_err(Refusal::from));
             }
             RequestedChange::Verify(id, part) => {
                 let begun = self.begin_verify(volume, peer, part);
@@ -234,7 +229,7 @@ impl Resource {
                     // The peer waits for verify requests, and the protocol cannot cancel a verify.
                     self.lose_connection(peer, ConnectionState::NetworkFailure, "a resync has started in the meantime");
                 }
-                self.reply_to_command(id, begun.map_err(Refusal::from));
+                self.out.reply_to_command(id, begun.map_err(Refusal::from));
             }
         }
     }
@@ -253,7 +248,7 @@ impl Resource {
             }
             return;
         }
-        self.reply_to_command(agreement.command(), Err(refusal));
+        self.out.reply_to_command(agreement.command(), Err(refusal));
     }
 
     /// Resolves the outstanding state change request after the connection is lost.
@@ -262,7 +257,7 @@ impl Resource {
         let Some(PeerRequest { volume, agreement }) = self.peers[peer].changes.request.take() else { return };
         match agreement {
             // Check the promotion again without the peer.
-            RequestedChange::Promote(_) => self.restart_promotion(),
+            RequestedChange::Promote(_) => self.commands.restart_promotion(),
             // Check the detach again: this may be the only replica now.
             RequestedChange::Detach(id) if self.commands.forget_detach(id) => self.detach(id, volume, false),
             RequestedChange::Detach(_) => {}
@@ -272,13 +267,13 @@ impl Resource {
                     // The peer may have agreed, and may continue without fencing this node.
                     self.outdate_local_disks();
                 }
-                self.reply_to_command(id, Ok(()));
+                self.out.reply_to_command(id, Ok(()));
             }
             RequestedChange::Invalidate(id)
             | RequestedChange::InvalidateRemote(id)
             | RequestedChange::Verify(id, _) => {
                 let refusal = Refusal::state(StateRefusal::NeedConnection, "the connection was lost in the meantime");
-                self.reply_to_command(id, Err(refusal));
+                self.out.reply_to_command(id, Err(refusal));
             }
         }
     }
@@ -286,7 +281,7 @@ impl Resource {
     /// Handles the peer's state change request for a volume, and replies.
     pub(in crate::replica) fn on_change_request(&mut self, volume: VolumeIndex, peer: PeerIndex, change: StateChange) {
         if is_disconnect_request(change) {
-            let code = self.check_disconnect_request(peer, change);
+            let code = self.peers[peer].check_disconnect_request(self.role, &self.volumes, change);
             self.send(peer, Stream::Meta, volume, &Packet::StateChangeReply(code));
             return self.apply_accepted_disconnect(peer, change, code);
         }
@@ -303,8 +298,8 @@ impl Resource {
             && self.peers[peer].link().is_some_and(|link| link.resolves_conflicts());
         // A local P_STATE that crossed the peer's reply may have made it forget that it agreed to this node's
         // promotion.
-        let has_open_conflict =
-            change.mask.role() == ROLE_MASK && self.volumes.indices().any(|it| self.is_being_forced(it));
+        let has_open_conflict = change.mask.role() == ROLE_MASK
+            && self.volumes.indices().any(|it| self.commands.is_being_forced(self.role, it));
         // The peer may have agreed to the local detach before it requested its own.
         let leaves_no_disk = self.role == Role::Primary
             && self.commands.detaches(volume)
@@ -318,7 +313,10 @@ impl Resource {
             Err(refusal) => return refusal.number(),
         };
         let is_forced = change.mask.disk() == DISK_MASK && new.pdsk == DiskState::UpToDate;
-        if is_forced && old.role == Role::Primary && old.disk != DiskState::UpToDate && self.allows_two_primaries(peer)
+        if is_forced
+            && old.role == Role::Primary
+            && old.disk != DiskState::UpToDate
+            && self.peers[peer].allows_two_primaries(&self.lease)
         {
             // Applications here would go on with data that is older than what they have written.
             return StateRefusal::NoUpToDateDisk.number();
@@ -331,12 +329,17 @@ impl Resource {
             return StateRefusal::InTransientState.number();
         }
         let wants_verify = old.conn != new.conn && new.conn == ConnectionState::VerifyT;
-        let unverified = wants_verify.then(|| self.verify_refusal(volume, peer)).flatten();
+        let unverified = wants_verify
+            .then(|| self.peers[peer].verify_refusal(self.view(volume, peer), &self.volumes[volume], volume, peer))
+            .flatten();
         if let Some(refusal) = full_sync_refusal(old, new.conn).or(unverified) {
             return refusal.number();
         }
         let wants_full_sync = old.conn == ConnectionState::Connected && new.conn == ConnectionState::StartingSyncS;
-        if wants_full_sync && self.must_drop_peer_first(peer) && self.has_feature(peer, Features::LAST_DISK) {
+        if wants_full_sync
+            && self.lease.must_drop_peer_first(self.role, peer)
+            && self.peers[peer].has_feature(Features::LAST_DISK)
+        {
             return self.mark_for_full_resync(volume, peer).map_or_else(StateRefusal::number, |()| AFTER_RECONNECT);
         }
         // Local clients are no reason to refuse a change of the peer's state.
@@ -355,7 +358,7 @@ impl Resource {
                 1
             }
             Err(refusal) => {
-                self.log(LogLevel::Info, format!("refused a state change that the peer requested: {refusal}"));
+                self.out.log(LogLevel::Info, format!("refused a state change that the peer requested: {refusal}"));
                 refusal.number()
             }
         }
@@ -387,7 +390,7 @@ impl Resource {
         }
         // The target's data stays invalid even if the source is lost before the first block arrives.
         let disk = if conn == ConnectionState::StartingSyncT {
-            self.set_full_sync_flag(volume, peer);
+            self.volumes[volume].set_full_sync_flag(&self.peers[peer]);
             DiskState::Inconsistent
         } else {
             view.disk
@@ -411,31 +414,11 @@ impl Resource {
     /// Handles the peer's state change request for the whole connection. Only a disconnect is supported.
     pub(in crate::replica) fn on_connection_change_request(&mut self, peer: PeerIndex, change: StateChange) {
         let code = match is_disconnect_request(change) {
-            true => self.check_disconnect_request(peer, change),
+            true => self.peers[peer].check_disconnect_request(self.role, &self.volumes, change),
             false => StateRefusal::NotSupported.number(),
         };
-        self.send_connection(peer, Stream::Meta, &Packet::ConnectionStateChangeReply(code));
+        self.peers[peer].send_connection(&mut self.out, Stream::Meta, &Packet::ConnectionStateChangeReply(code));
         self.apply_accepted_disconnect(peer, change, code);
-    }
-
-    /// The reply code for the peer's disconnect request. A Primary refuses to be outdated. With a fencing policy, it
-    /// agrees only if the peer outdates its own disks.
-    fn check_disconnect_request(&mut self, peer: PeerIndex, change: StateChange) -> i32 {
-        let primary = self.role == Role::Primary;
-        if primary && outdates(change.mask.pdsk(), change.value.pdsk()) {
-            return StateRefusal::NoUpToDateDisk.number();
-        }
-        let becomes_outdated = outdates(change.mask.disk(), change.value.disk());
-        let has_data = self.volumes.iter().any(|volume| volume.disk_state == DiskState::UpToDate);
-        if primary && becomes_outdated && !has_data {
-            // No UpToDate replica would remain.
-            return StateRefusal::NoUpToDateDisk.number();
-        }
-        let fences = primary && has_data && self.peers[peer].settings.fencing != Fencing::DontCare;
-        if fences && !becomes_outdated {
-            return StateRefusal::PrimaryNop.number();
-        }
-        1
     }
 
     fn apply_accepted_disconnect(&mut self, peer: PeerIndex, change: StateChange, code: i32) {
@@ -452,7 +435,7 @@ impl Resource {
             self.lose_connection(peer, ConnectionState::TearDown, "the peer disconnected and continues alone");
             self.outdate_local_disks();
         } else {
-            self.note_disconnect_request(peer);
+            self.peers[peer].note_disconnect_request();
         }
     }
 
@@ -464,9 +447,42 @@ impl Resource {
             }
         }
     }
+}
 
-    fn note_disconnect_request(&mut self, peer: PeerIndex) {
-        if let Some(link) = self.peers[peer].link_mut() {
+impl Peer {
+    /// True if the peer's disk is UpToDate and will stay so. A peer with a pending `invalidate-remote` may already have
+    /// discarded its data.
+    pub(in crate::replica) fn is_peer_up_to_date(&self, view: View, volume: VolumeIndex) -> bool {
+        view.pdsk == DiskState::UpToDate && !self.is_invalidate_remote_pending(volume)
+    }
+
+    pub(in crate::replica) fn is_invalidate_remote_pending(&self, volume: VolumeIndex) -> bool {
+        let request = self.changes.request.as_ref();
+        request.is_some_and(|it| it.volume == volume && matches!(it.agreement, RequestedChange::InvalidateRemote(_)))
+    }
+
+    /// The reply code for the peer's disconnect request. A Primary refuses to be outdated. With a fencing policy, it
+    /// agrees only if the peer outdates its own disks.
+    fn check_disconnect_request(&mut self, role: Role, volumes: &Volumes, change: StateChange) -> i32 {
+        let primary = role == Role::Primary;
+        if primary && outdates(change.mask.pdsk(), change.value.pdsk()) {
+            return StateRefusal::NoUpToDateDisk.number();
+        }
+        let becomes_outdated = outdates(change.mask.disk(), change.value.disk());
+        let has_data = volumes.iter().any(|volume| volume.disk_state == DiskState::UpToDate);
+        if primary && becomes_outdated && !has_data {
+            // No UpToDate replica would remain.
+            return StateRefusal::NoUpToDateDisk.number();
+        }
+        let fences = primary && has_data && self.settings.fencing != Fencing::DontCare;
+        if fences && !becomes_outdated {
+            return StateRefusal::PrimaryNop.number();
+        }
+        1
+    }
+
+    fn note_disconnect_request(&mut self) {
+        if let Some(link) = self.link_mut() {
             link.note_peer_disconnecting();
         }
     }

@@ -7,19 +7,22 @@ use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::model::ids::CommandId;
 use crate::model::state::ConnectionState;
 use crate::replica::Resource;
+use crate::replica::admin::command::Commands;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::{Peer, Peers};
 use crate::replica::rules::pair::split_brain::resolution::Decision;
+use crate::replica::volume::Volumes;
 
 impl Resource {
     /// Connects with the operator's decision. `settle_resolving` replies.
     pub(in crate::replica) fn resolve(&mut self, id: CommandId, keeps_ours: bool, without_undo: bool) {
         if let Err(refusal) = self.begin_resolving(keeps_ours, without_undo) {
-            return self.reply_to_command(id, Err(refusal));
+            return self.out.reply_to_command(id, Err(refusal));
         }
         if let Some(before) = self.commands.resolving.replace(id) {
             let refusal = Refusal::state(StateRefusal::InTransientState, "another command replaced it");
-            self.reply_to_command(before, Err(refusal));
+            self.out.reply_to_command(before, Err(refusal));
         }
     }
 
@@ -28,7 +31,7 @@ impl Resource {
             return Err(StateRefusal::NoNetConfig.into());
         }
         if !keeps_ours {
-            self.refuse_to_discard()?;
+            self.settings.refuse_to_discard(self.role)?;
         }
         let volumes = self.volumes.indices();
         let is_connected =
@@ -73,8 +76,8 @@ impl Resource {
         } else {
             return;
         };
-        self.forget_decision();
-        self.reply_to_command(id, result);
+        self.commands.forget_decision(&mut self.peers);
+        self.out.reply_to_command(id, result);
     }
 
     /// Abandons a command whose operator no longer waits. A split-brain decision is dropped, because a peer that
@@ -84,7 +87,7 @@ impl Resource {
         if self.commands.resolving != Some(id) {
             return;
         }
-        self.forget_decision();
+        self.commands.forget_decision(&mut self.peers);
         for peer in self.peers.indices() {
             if self.peers[peer].link().is_some_and(|link| link.awaits_resolution()) {
                 self.stand_alone_and_listen(
@@ -95,30 +98,34 @@ impl Resource {
         }
     }
 
-    fn forget_decision(&mut self) {
-        self.commands.resolving = None;
-        self.peers.iter_mut().for_each(|peer| peer.split_brain.forget_decision());
-    }
-
-    /// True if this node's data can be discarded now: no client has a volume open and no role change is in progress.
-    pub(in crate::replica) fn may_discard_own_data(&self) -> bool {
-        let is_changing = self.commands.promotion.is_some() || self.commands.demotion.is_some();
-        !is_changing && self.volumes.iter().all(|volume| volume.openers == 0)
-    }
-
     /// Disconnects and reconnects with discard-my-data, after the handshake found a split brain that the peer's
     /// operator resolved against this node.
     pub(in crate::replica) fn reconnect_to_discard(&mut self, peer: PeerIndex) {
         let message = "the peer's operator chose the peer's data, so this node's data is discarded";
         self.lose_connection(peer, ConnectionState::NetworkFailure, message);
-        self.discard_own_data(peer);
+        self.commands.discard_own_data(self.role, &mut self.peers[peer]);
     }
+}
 
+impl Peer {
     /// Waits for the peer's reaction after the handshake found a split brain. The peer finds it too, and has received
     /// the decision.
-    pub(in crate::replica) fn await_peer_resolution(&mut self, peer: PeerIndex) {
-        if let Some(link) = self.peers[peer].link_mut() {
+    pub(in crate::replica) fn await_peer_resolution(&mut self) {
+        if let Some(link) = self.link_mut() {
             link.await_resolution();
         }
+    }
+}
+
+impl Commands {
+    fn forget_decision(&mut self, peers: &mut Peers) {
+        self.resolving = None;
+        peers.iter_mut().for_each(|peer| peer.split_brain.forget_decision());
+    }
+
+    /// True if this node's data can be discarded now: no client has a volume open and no role change is in progress.
+    pub(in crate::replica) fn may_discard_own_data(&self, volumes: &Volumes) -> bool {
+        let is_changing = self.promotion.is_some() || self.demotion.is_some();
+        !is_changing && volumes.iter().all(|volume| volume.openers == 0)
     }
 }

@@ -11,27 +11,20 @@ use crate::replica::Resource;
 use crate::replica::admin::handler::Handler;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::{Peer, PeerVolume};
 use crate::replica::resync::{expects_uuid, is_source};
 use crate::replica::state::View;
 use crate::replica::undo::create::Purpose;
+use crate::replica::volume::Volume;
 use crate::wire::framing::Stream;
 use crate::wire::packet::Packet;
 
 /// Resync state changes that the source and the target have in common.
 impl Resource {
-    /// Sets the superblock's full-sync flag, which stands for all bits: the bitmap takes longer to write than the
-    /// superblock that says Inconsistent.
-    pub(in crate::replica) fn set_full_sync_flag(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let index = self.generation_index(volume, peer);
-        if let Some(disk) = self.volumes[volume].disk.as_mut() {
-            disk.superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, true);
-        }
-    }
-
     /// Starts the before-resync handler, unless it is running or has passed. Its completion resumes the resync.
     fn run_before_resync_handler(&mut self, volume: VolumeIndex, peer: PeerIndex, handler: Handler) {
         if self.peers[peer].volumes[volume].resync.needs_handler() {
-            let run = self.run_handler(handler, Some(volume), Some(peer));
+            let run = self.commands.run_handler(&mut self.out, &self.settings, handler, Some(volume), Some(peer));
             self.peers[peer].volumes[volume].resync.on_handler_started(handler, run);
         }
     }
@@ -69,17 +62,6 @@ impl Resource {
 
 /// The resync source's state changes.
 impl Resource {
-    fn is_about_to_be_source(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        self.peers[peer].volumes[volume].resync.is_about_to_be_source(self.view(volume, peer))
-    }
-
-    /// True if this node is about to be source of a resync for a resize or an invalidate.
-    pub(super) fn begins_without_handshake(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let conn = self.view(volume, peer).conn;
-        matches!(conn, ConnectionState::Connected | ConnectionState::StartingSyncS)
-            && self.is_about_to_be_source(volume, peer)
-    }
-
     /// True if this source has no bits left, so the target may be done and its P_STATE in flight.
     pub(in crate::replica) fn has_no_bits_left(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         is_source(self.view(volume, peer).conn) && self.bits_left(volume, peer) == 0
@@ -88,11 +70,11 @@ impl Resource {
     /// Starts a resync as source by making its UUID durable. The bitmaps are merged and written, or all bits are set.
     pub(in crate::replica) fn begin_source(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let conn = self.view(volume, peer).conn;
-        if !self.is_about_to_be_source(volume, peer) {
+        if !self.peers[peer].volumes[volume].is_about_to_be_source(self.view(volume, peer)) {
             return;
         }
         let both_count = self.role == Role::Primary && self.lease.gate().counts_own() && self.lease.gate().counts(peer);
-        if both_count && self.begins_without_handshake(volume, peer) {
+        if both_count && self.peers[peer].volumes[volume].begins_without_handshake(self.view(volume, peer)) {
             // If the local disk failed during the resync, only an Inconsistent replica would remain in the in-sync set.
             // So the peer is removed from the set first. That ends the connection, and the next handshake starts the
             // resync.
@@ -110,8 +92,11 @@ impl Resource {
         if conn == ConnectionState::Ahead && self.peers[peer].volumes[volume].requests.reuses_resync_uuid {
             return self.after_superblock(volume, Then::SourceReady(peer));
         }
-        let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
-        let target = self.peer_tuple(volume, peer).map(|tuple| tuple.current).unwrap_or_default();
+        let (rules, index) = (
+            self.volumes[volume].history_rules(&self.settings),
+            self.volumes[volume].generation_index(&self.peers[peer]),
+        );
+        let target = self.peers[peer].volumes[volume].peer_tuple().map(|tuple| tuple.current).unwrap_or_default();
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let generations = &mut disk.superblock.generations;
         let known = target.is_none() || target.is_just_created() || target.same_as(generations.current);
@@ -125,7 +110,7 @@ impl Resource {
     /// may send requests.
     pub(in crate::replica) fn on_source_uuid_durable(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
-        if !self.is_about_to_be_source(volume, peer) {
+        if !self.peers[peer].volumes[volume].is_about_to_be_source(self.view(volume, peer)) {
             return;
         }
         if view.conn == ConnectionState::Connected && view.pdsk != DiskState::UpToDate {
@@ -149,7 +134,10 @@ impl Resource {
 
     /// Ends a resync on the source: updates the generations if it was clean, then the state.
     pub(in crate::replica) fn finish_source(&mut self, volume: VolumeIndex, peer: PeerIndex, is_clean: bool) {
-        let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
+        let (rules, index) = (
+            self.volumes[volume].history_rules(&self.settings),
+            self.volumes[volume].generation_index(&self.peers[peer]),
+        );
         let summary = self.peers[peer].volumes[volume].resync.finish(self.out.now);
         self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed = false;
         // The target will confirm nothing more.
@@ -221,8 +209,11 @@ impl Resource {
         self.volumes[volume].store.on_resync_started();
         let rate = self.resync_settings(volume, peer);
         let start = self.with_syncer(volume, peer, |syncer, context| syncer.start_target(context, rate));
-        let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
-        let source = self.peer_tuple(volume, peer);
+        let (rules, index) = (
+            self.volumes[volume].history_rules(&self.settings),
+            self.volumes[volume].generation_index(&self.peers[peer]),
+        );
+        let source = self.peers[peer].volumes[volume].peer_tuple();
         let (Some(start), Some(disk)) = (start, self.volumes[volume].disk.as_mut()) else { return };
         let generations = &mut disk.superblock.generations;
         if let (Some(mut source), Some(uuids)) = (source, self.peers[peer].volumes[volume].handshake.uuids.as_mut()) {
@@ -251,10 +242,13 @@ impl Resource {
     /// Ends a resync on the target: adopts the source's generation if no block failed, then updates the state.
     pub(in crate::replica) fn finish_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let summary = self.peers[peer].volumes[volume].resync.finish(self.out.now);
-        let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
+        let (rules, index) = (
+            self.volumes[volume].history_rules(&self.settings),
+            self.volumes[volume].generation_index(&self.peers[peer]),
+        );
         if summary.is_clean()
             && !Mutant::TargetKeepsGeneration.active()
-            && let Some(source) = self.peer_tuple(volume, peer)
+            && let Some(source) = self.peers[peer].volumes[volume].peer_tuple()
             && let Some(disk) = self.volumes[volume].disk.as_mut()
         {
             let is_primary = self.role == Role::Primary;
@@ -265,7 +259,7 @@ impl Resource {
         let disk = if summary.is_clean() { DiskState::UpToDate } else { DiskState::Inconsistent };
         self.force_change(volume, peer, View { conn: ConnectionState::Connected, disk, ..self.view(volume, peer) });
         self.volumes[volume].after_pages(Then::TargetPagesFinal(peer));
-        self.run_handler(Handler::AfterResyncTarget, Some(volume), Some(peer));
+        self.commands.run_handler(&mut self.out, &self.settings, Handler::AfterResyncTarget, Some(volume), Some(peer));
     }
 
     /// Writes the superblock once the cleared bits are on disk. The peer is notified after that.
@@ -280,6 +274,29 @@ impl Resource {
         }
         if self.view(volume, peer).conn == ConnectionState::Connected && !Mutant::SourceMissesResyncEnd.active() {
             self.send_state(volume, peer);
+        }
+    }
+}
+
+impl PeerVolume {
+    fn is_about_to_be_source(&self, view: View) -> bool {
+        self.resync.is_about_to_be_source(view)
+    }
+
+    /// True if this node is about to be source of a resync for a resize or an invalidate.
+    pub(super) fn begins_without_handshake(&self, view: View) -> bool {
+        let conn = view.conn;
+        matches!(conn, ConnectionState::Connected | ConnectionState::StartingSyncS) && self.is_about_to_be_source(view)
+    }
+}
+
+impl Volume {
+    /// Sets the superblock's full-sync flag, which stands for all bits: the bitmap takes longer to write than the
+    /// superblock that says Inconsistent.
+    pub(in crate::replica) fn set_full_sync_flag(&mut self, peer: &Peer) {
+        let index = self.generation_index(peer);
+        if let Some(disk) = self.disk.as_mut() {
+            disk.superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, true);
         }
     }
 }

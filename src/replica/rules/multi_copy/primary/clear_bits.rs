@@ -9,8 +9,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::primary::Stage;
-use super::role::Source;
+use super::Stage;
 use crate::bitmap::Bitmap;
 use crate::model::ids::NodeId;
 use crate::model::mutants::Mutant;
@@ -18,6 +17,10 @@ use crate::model::units::BlockIndex;
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::node_set::NodeSet;
+use crate::replica::output::Output;
+use crate::replica::rules::multi_copy::context::Context;
+use crate::replica::rules::multi_copy::role::Source;
+use crate::replica::rules::multi_copy::state::MultiCopyState;
 use crate::wire::copy_message::{CLEAR_RANGES_MAX, CopyMessage};
 
 /// How often bits are cleared during a resync, so that a failover in the middle of it does not repeat what is done.
@@ -26,58 +29,58 @@ const CLEAR_INTERVAL: Duration = Duration::from_secs(10);
 /// The most runs that are cleared at once, which take 1 MiB. The rest follows when both copies are synchronized.
 const CLEAR_RUNS_MAX: usize = 16 * CLEAR_RANGES_MAX;
 
-impl Resource {
-    pub(super) fn may_clear_uncompared(&self) -> bool {
-        self.copies.view.as_ref().is_some_and(|view| view.may_clear_uncompared)
+impl MultiCopyState {
+    pub(in crate::replica) fn may_clear_uncompared(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| view.may_clear_uncompared)
     }
 
     fn has_local_source(&self) -> bool {
-        self.copies.period.as_ref().is_some_and(|period| period.source == Source::Local)
+        self.period.as_ref().is_some_and(|period| period.source == Source::Local)
     }
 
     /// True if a copy has all its bits set for an absent one, and only a slot merge allows clearing them.
-    pub(super) fn needs_slot_merge(&self) -> bool {
-        let mut comparisons = self.copies.volumes.iter().map(|volume| &volume.comparisons);
+    pub(in crate::replica) fn needs_slot_merge(&self) -> bool {
+        let mut comparisons = self.volumes.iter().map(|volume| &volume.comparisons);
         self.has_local_source()
-            && comparisons.any(|it| it.has_filled_copy && !(self.copies.members.others - it.compared).is_empty())
+            && comparisons.any(|it| it.has_filled_copy && !(self.members.others - it.compared).is_empty())
     }
 
     /// Makes a `ClearBits` about these copies due in every session of the volume.
-    pub(super) fn schedule_clear_bits(&mut self, volume: VolumeIndex, about: NodeSet) {
-        for session in self.copies.peers.iter_mut().filter_map(|peer| peer.volumes[volume].session.as_mut()) {
+    pub(in crate::replica) fn schedule_clear_bits(&mut self, out: &mut Output, volume: VolumeIndex, about: NodeSet) {
+        for session in self.peers.iter_mut().filter_map(|peer| peer.volumes[volume].session.as_mut()) {
             session.clear_due = session.clear_due | about;
         }
-        self.note_copy_change();
+        self.note_change(out);
     }
 
-    pub(super) fn settle_clear_bits(&mut self, volume: VolumeIndex) {
-        self.schedule_clear_bits_during_resync(volume);
+    pub(in crate::replica) fn settle_clear_bits(&mut self, cx: &mut Context<'_>, volume: VolumeIndex) {
+        self.schedule_clear_bits_during_resync(cx.out, volume);
         for peer in self.peers.indices() {
-            let Some(session) = self.copies.peers[peer].volumes[volume].session.as_mut() else { continue };
+            let Some(session) = self.peers[peer].volumes[volume].session.as_mut() else { continue };
             if session.clear_due.is_empty() || session.stage < Stage::Resyncing {
                 continue;
             }
             let is_retired =
-                session.first_write.is_some_and(|first| self.copies.volumes[volume].writes.is_retired_before(first));
+                session.first_write.is_some_and(|first| self.volumes[volume].writes.is_retired_before(first));
             if is_retired || Mutant::ClearBeforeRetire.active() {
                 let about = std::mem::take(&mut session.clear_due);
                 (about & self.clearable_copies(volume))
                     .without(self.node_of(peer))
                     .iter()
-                    .for_each(|node| self.send_clear_bits(volume, peer, node));
+                    .for_each(|node| self.send_clear_bits(cx, volume, peer, node));
             } else {
-                self.copies.schedule.poll();
+                self.schedule.poll();
             }
         }
     }
 
-    fn schedule_clear_bits_during_resync(&mut self, volume: VolumeIndex) {
+    fn schedule_clear_bits_during_resync(&mut self, out: &mut Output, volume: VolumeIndex) {
         let is_resyncing =
             self.peers.indices().any(|peer| self.session(volume, peer).is_some_and(|it| it.stage == Stage::Resyncing));
-        let (now, clear_at) = (self.out.now, &mut self.copies.volumes[volume].comparisons.clear_at);
+        let (now, clear_at) = (out.now, &mut self.volumes[volume].comparisons.clear_at);
         *clear_at = is_resyncing.then(|| clear_at.unwrap_or(now + CLEAR_INTERVAL));
-        if clear_at.take_if(|at| self.copies.schedule.is_reached(now, *at)).is_some() {
-            self.schedule_clear_bits(volume, self.copies.members.others);
+        if clear_at.take_if(|at| self.schedule.is_reached(now, *at)).is_some() {
+            self.schedule_clear_bits(out, volume, self.members.others);
         }
     }
 
@@ -85,30 +88,32 @@ impl Resource {
     fn clearable_copies(&self, volume: VolumeIndex) -> NodeSet {
         let is_merged = self.may_clear_uncompared() || Mutant::ClearUncomparedWithoutMerge.active();
         if is_merged && self.has_local_source() {
-            self.copies.members.others
+            self.members.others
         } else {
-            self.copies.volumes[volume].comparisons.compared
+            self.volumes[volume].comparisons.compared
         }
     }
 
-    fn send_clear_bits(&mut self, volume: VolumeIndex, peer: PeerIndex, node: NodeId) {
-        let state = &self.volumes[volume];
+    fn send_clear_bits(&self, cx: &mut Context<'_>, volume: VolumeIndex, peer: PeerIndex, node: NodeId) {
+        let state = &cx.volumes[volume];
         let (Some((bitmap, own)), Some((_, other))) = (state.slot(self.node_of(peer)), state.slot(node)) else {
             return;
         };
         let runs: Vec<_> = unmarked_runs(bitmap, [own, other]).take(CLEAR_RUNS_MAX).collect();
         for ranges in runs.chunks(CLEAR_RANGES_MAX) {
-            self.send_copy_message(volume, peer, CopyMessage::ClearBits { node, ranges: ranges.to_vec() });
+            cx.send_copy_message(volume, peer, CopyMessage::ClearBits { node, ranges: ranges.to_vec() });
         }
     }
+}
 
-    pub(super) fn on_clear_bits(&mut self, volume: VolumeIndex, node: NodeId, ranges: &[Range<u64>]) {
+impl Resource {
+    pub(in crate::replica) fn on_clear_bits(&mut self, volume: VolumeIndex, node: NodeId, ranges: &[Range<u64>]) {
         if let Some((bitmap, slot)) = self.local_disk(volume).slot_mut(node) {
             for range in ranges {
                 bitmap.clear_range(slot, BlockIndex(range.start), BlockIndex(range.end));
             }
         }
-        self.write_cleared_bits(volume);
+        self.volumes[volume].write_cleared_bits(&mut self.out);
     }
 }
 

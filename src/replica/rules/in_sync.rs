@@ -1,0 +1,96 @@
+//! Which copies are current and in sync, under either set of rules.
+
+use super::Rules;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::replica::request::write::Net;
+use crate::wire::packet::ReplicationProtocol;
+
+impl Resource {
+    pub(in crate::replica) fn up_to_date_peer(&self, volume: VolumeIndex) -> Option<PeerIndex> {
+        match self.rules {
+            Rules::Pair(_) => self.peers.indices().find(|peer| {
+                let view = self.view(volume, *peer);
+                view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate
+            }),
+            Rules::MultiCopy(ref copies) => copies.source_peer(),
+        }
+    }
+
+    /// True if an up-to-date replica has the write. A resync target does not count, because it cannot serve reads.
+    /// Neither does an unreachable peer, whose data the local disk may overwrite on reconnect. The write need not
+    /// be durable yet.
+    pub(in crate::replica) fn is_on_current_replica(&self, write: WriteKey) -> bool {
+        let state = &self.requests.writes[write];
+        match self.rules {
+            Rules::Pair(_) => {
+                let on_peer = |peer: PeerIndex| {
+                    state.net[peer] == Net::Written
+                        && self.peers[peer].is_peer_up_to_date(self.view(state.volume, peer), state.volume)
+                };
+                self.requests.writes[write].is_on_current_disk(&self.volumes)
+                    || (!state.lacked_replica && self.peers.indices().any(on_peer))
+            }
+            Rules::MultiCopy(ref copies) => copies.is_on_source(state.local),
+        }
+    }
+
+    pub(in crate::replica) fn is_peer_in_sync(&self, peer: PeerIndex) -> bool {
+        match self.rules {
+            Rules::Pair(_) => {
+                self.lease.gate().counts(peer)
+                    && !self.lease.is_peer_loss_reported(peer)
+                    && self
+                        .volumes
+                        .indices()
+                        .all(|volume| self.peers[peer].is_peer_up_to_date(self.view(volume, peer), volume))
+            }
+            Rules::MultiCopy(ref copies) => copies.is_synchronized_member(peer),
+        }
+    }
+
+    /// True if the volume is known to be unable to serve without the local copy.
+    pub(crate) fn is_own_copy_needed(&self) -> bool {
+        match self.rules {
+            Rules::Pair(_) => {
+                let has_other = self.sole_peer().is_some_and(|peer| match self.role {
+                    Role::Primary => self.lease.gate().counts(peer) && !self.lease.is_peer_loss_reported(peer),
+                    _ => self.lease.are_both_in_sync(peer),
+                });
+                self.own_membership() == Some(true) && !has_other
+            }
+            Rules::MultiCopy(ref copies) => copies.do_other_copies_lack_minimum(),
+        }
+    }
+
+    /// Whether the local copy is in the in-sync set. `None` until the cluster manager has reported that.
+    pub(in crate::replica) fn own_membership(&self) -> Option<bool> {
+        let gate = self.lease.gate();
+        match self.rules {
+            Rules::MultiCopy(ref copies) => copies.is_listed_in_sync(),
+            Rules::Pair(_) if self.role == Role::Primary => gate.tenure().map(|_| gate.counts_own()),
+            Rules::Pair(_) => self.lease.is_in_sync_set(),
+        }
+    }
+
+    /// True if the peer is connected, and writes on this node would wait for its disk.
+    pub(in crate::replica) fn is_synchronous_copy(&self, peer: PeerIndex) -> bool {
+        let state = &self.peers[peer];
+        let is_synchronous = match self.rules {
+            Rules::MultiCopy(ref copies) => copies.is_awaited_copy(peer),
+            Rules::Pair(_) => state.settings.protocol == ReplicationProtocol::C && state.role == Role::Secondary,
+        };
+        is_synchronous && state.link().is_some_and(|link| link.is_up())
+    }
+
+    /// True if `wait-sync` has nothing left to wait for.
+    pub(in crate::replica) fn is_sync_over(&self, volume: VolumeIndex) -> bool {
+        match self.rules {
+            Rules::Pair(_) => self.peers.indices().all(|peer| {
+                self.volumes[volume].is_in_sync(self.view(volume, peer), &self.peers[peer].volumes[volume], peer)
+            }),
+            Rules::MultiCopy(ref copies) => copies.are_copies_synchronized(self.role, volume),
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Submits a write of a pair to the peer and to the local disk.
+
+use crate::model::state::ConnectionState;
+use crate::model::units::SectorRange;
+use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::replica::request::write::{Local, Net};
+use crate::wire::packet::DataFlags;
+
+impl Resource {
+    pub(in crate::replica) fn submit_to_pair(&mut self, write: WriteKey, volume: VolumeIndex, range: SectorRange) {
+        if self.must_postpone_writes(volume) {
+            self.volumes[volume].requests.postponed.push(write);
+            return;
+        }
+        self.volumes[volume].requests.writes_running += 1;
+        for peer in self.peers.indices() {
+            self.submit_to_peer(write, volume, peer, range);
+        }
+        if self.volumes[volume].has_disk() {
+            self.submit_to_disk(write, volume, range);
+        } else {
+            self.requests.writes[write].local = Local::Absent;
+            // Only the peer gets this write, so the detached local disk is outdated from now on.
+            let sent = self.requests.writes[write].net.iter().any(|net| *net != Net::NotSent);
+            self.volumes[volume].generations.disk_missed_writes |= sent;
+        }
+        self.try_complete(write);
+    }
+
+    fn submit_to_peer(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
+        if self.view(volume, peer).replicates() {
+            self.relieve_congestion(volume, peer);
+        }
+        let view = self.view(volume, peer);
+        if view.replicates()
+            && self.peers[peer].piece_limit(volume, &self.requests.writes[write].content) < range.bytes()
+        {
+            // The write was split before this peer connected or reported its limit.
+            let reason = format!("a pending write of {} bytes exceeds the limit of this peer", range.bytes());
+            self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
+        }
+        let view = self.view(volume, peer);
+        if view.replicates() {
+            self.volumes[volume].mark_unallocated(&self.peers[peer], range);
+            let order = if self.peers[peer].may_send_unordered(&self.rules, &self.volumes[volume]) {
+                DataFlags::UNORDERED
+            } else {
+                DataFlags::NONE
+            };
+            self.send_write(write, volume, peer, order);
+            return;
+        }
+        let newly = self.mark_out_of_sync(volume, range);
+        if view.announces_out_of_sync() && newly > 0 {
+            self.send_out_of_sync(volume, peer, range);
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! What shared code may ask about the rules, without knowing which set applies.
+
+use super::Rules;
+use super::multi_copy::states::CATCH_UP_RATE;
+use crate::model::ids::NodeId;
+use crate::model::state::Role;
+use crate::model::time::Instant;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::lease::state::LeaseState;
+use crate::replica::output::Output;
+use crate::replica::peer::Peer;
+use crate::replica::settings::ResyncSettings;
+use crate::replica::volume::Volume;
+use crate::wire::framing::Features;
+
+/// The fixed differences.
+impl Rules {
+    /// True if a handshake compares the two disks' generations, and so decides which data is current.
+    #[inline]
+    pub(in crate::replica) fn compare_generations(&self) -> bool {
+        matches!(self, Self::Pair(_))
+    }
+
+    /// True if the nodes exchange their states, sizes and rates, and ask each other before a change.
+    #[inline]
+    pub(in crate::replica) fn negotiate_changes(&self) -> bool {
+        matches!(self, Self::Pair(_))
+    }
+
+    /// True if a resync may skip the blocks whose checksums are equal.
+    #[inline]
+    pub(in crate::replica) fn compare_checksums(&self) -> bool {
+        matches!(self, Self::Pair(_))
+    }
+
+    /// True if the peers, their bitmap slots and the in-sync set come from the cluster manager's view.
+    #[inline]
+    pub(in crate::replica) fn follow_view(&self) -> bool {
+        matches!(self, Self::MultiCopy(_))
+    }
+
+    /// True if a request completes whatever the state of the copies, and only its reply waits for them.
+    #[inline]
+    pub(in crate::replica) fn hold_replies_for_copies(&self) -> bool {
+        matches!(self, Self::MultiCopy(_))
+    }
+
+    /// True if writes are retired in the order of their submission, and not each when it is confirmed.
+    #[inline]
+    pub(in crate::replica) fn retire_in_order(&self) -> bool {
+        matches!(self, Self::MultiCopy(_))
+    }
+
+    /// True if a resync source releases a range as soon as its data is sent.
+    #[inline]
+    pub(in crate::replica) fn unlock_resync_when_sent(&self) -> bool {
+        matches!(self, Self::MultiCopy(_))
+    }
+}
+
+/// The state.
+impl Rules {
+    /// The feature flags that announce these rules.
+    #[inline]
+    pub(in crate::replica) fn features(&self) -> Features {
+        match self {
+            Self::Pair(_) => Features::NONE,
+            Self::MultiCopy(_) => Features::MULTI_COPY.with(Features::LOG_EXTENTS),
+        }
+    }
+
+    /// True if the link to the peer has negotiated what these rules need.
+    #[inline]
+    pub(in crate::replica) fn are_supported_by(&self, peer: &Peer) -> bool {
+        match self {
+            Self::Pair(_) => true,
+            Self::MultiCopy(_) => peer.has_multi_copy_link(),
+        }
+    }
+
+    /// When the rules need their next timer event.
+    #[inline]
+    pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
+        match self {
+            Self::Pair(_) => None,
+            Self::MultiCopy(copies) => copies.next_deadline(),
+        }
+    }
+
+    /// Whether writes and flushes wait for the peer. `None` if its `protocol` option decides that.
+    #[inline]
+    pub(in crate::replica) fn awaits(&self, peer: PeerIndex) -> Option<bool> {
+        match self {
+            Self::Pair(_) => None,
+            Self::MultiCopy(copies) => Some(copies.is_awaited(peer)),
+        }
+    }
+
+    /// Whether this node has accepted a Primary, or is being promoted. `None` if the states of the peers show that.
+    #[inline]
+    pub(in crate::replica) fn expects_writes(&self, volume: VolumeIndex) -> Option<bool> {
+        match self {
+            Self::Pair(_) => None,
+            Self::MultiCopy(copies) => Some(copies.expects_writes(volume)),
+        }
+    }
+
+    /// The number of copies that writes on this node need.
+    #[inline]
+    pub(in crate::replica) fn minimum_copies(&self) -> usize {
+        match self {
+            Self::Pair(_) => 1,
+            Self::MultiCopy(copies) => copies.minimum_copies(),
+        }
+    }
+
+    /// True if this node is Primary, and holds its replies until more copies are reachable.
+    #[inline]
+    pub(in crate::replica) fn is_below_minimum(&self, lease: &LeaseState) -> bool {
+        match self {
+            Self::Pair(_) => false,
+            Self::MultiCopy(copies) => copies.is_below_minimum(lease),
+        }
+    }
+
+    /// True if a failed request can succeed on the next Primary, so that it gets no I/O error.
+    #[inline]
+    pub(in crate::replica) fn awaits_end_of_tenure(&self, lease: &LeaseState) -> bool {
+        match self {
+            Self::Pair(_) => false,
+            Self::MultiCopy(copies) => copies.awaits_end_of_tenure(lease),
+        }
+    }
+
+    /// True if the cluster manager wants this node to probe the other copies.
+    #[inline]
+    pub(in crate::replica) fn is_asked_for_reach(&self, role: Role) -> bool {
+        match self {
+            Self::Pair(_) => false,
+            Self::MultiCopy(copies) => copies.is_asked_for_reach(role),
+        }
+    }
+
+    /// True while a promotion runs that `Commands` does not hold.
+    #[inline]
+    pub(in crate::replica) fn is_promoting(&self) -> bool {
+        match self {
+            Self::Pair(_) => false,
+            Self::MultiCopy(copies) => copies.is_promoting(),
+        }
+    }
+
+    /// True if writes from the Primary pin their extents although the disk may have completed them.
+    #[inline]
+    pub(in crate::replica) fn has_received_writes(&self, volume: VolumeIndex) -> bool {
+        match self {
+            Self::Pair(_) => false,
+            Self::MultiCopy(copies) => copies.has_received_writes(volume),
+        }
+    }
+
+    /// The peer from which this diskless Primary reads the data for other copies.
+    #[inline]
+    pub(in crate::replica) fn source_peer(&self) -> Option<PeerIndex> {
+        match self {
+            Self::Pair(_) => None,
+            Self::MultiCopy(copies) => copies.source_peer(),
+        }
+    }
+
+    /// True if replies wait for the resync with the peer.
+    #[inline]
+    pub(in crate::replica) fn is_catch_up(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+        match self {
+            Self::Pair(_) => false,
+            Self::MultiCopy(copies) => copies.is_catch_up(volume, peer),
+        }
+    }
+
+    /// The node whose bitmap slot counts towards the peer. For a copy, that is its Primary's source.
+    #[inline]
+    pub(in crate::replica) fn slot_node(&self, volume: VolumeIndex, peer: PeerIndex, remote: &Peer) -> NodeId {
+        match self {
+            Self::Pair(_) => remote.settings.node_id,
+            Self::MultiCopy(copies) => copies.slot_node(volume, peer),
+        }
+    }
+
+    /// Whether a verify or repair runs that the connection states do not show, and whether it has findings.
+    #[inline]
+    pub(in crate::replica) fn verify_condition(&self, volume: VolumeIndex) -> Option<(bool, bool)> {
+        match self {
+            Self::Pair(_) => None,
+            Self::MultiCopy(copies) => Some(copies.verify_condition(volume)),
+        }
+    }
+
+    /// When such a verify of every block last ended.
+    #[inline]
+    pub(in crate::replica) fn verified_at(&self, volume: VolumeIndex) -> Option<Instant> {
+        match self {
+            Self::Pair(_) => None,
+            Self::MultiCopy(copies) => copies.verified_at(volume),
+        }
+    }
+
+    /// The numbers of verify requests and replies that are open with the peer.
+    #[inline]
+    pub(in crate::replica) fn open_comparisons(&self, volume: VolumeIndex, peer: PeerIndex) -> (u64, u64) {
+        match self {
+            Self::Pair(pair) => pair.verify.open_comparisons(volume, peer),
+            Self::MultiCopy(_) => (0, 0),
+        }
+    }
+
+    /// Keeps later views from starting connections.
+    #[inline]
+    pub(in crate::replica) fn stop_connecting(&mut self) {
+        match self {
+            Self::Pair(_) => {}
+            Self::MultiCopy(copies) => copies.stop_connecting(),
+        }
+    }
+
+    /// Has the rules look for new work before the event ends.
+    #[inline]
+    pub(in crate::replica) fn note_change(&mut self, out: &mut Output) {
+        match self {
+            Self::Pair(_) => out.needs_another_pass = true,
+            Self::MultiCopy(copies) => copies.note_change(out),
+        }
+    }
+
+    /// Takes over the pin of a peer's write that has ended, or returns it.
+    #[inline]
+    pub(in crate::replica) fn on_received_write_done(
+        &mut self,
+        volume: VolumeIndex,
+        number: u64,
+        pin: Option<u64>,
+    ) -> Option<u64> {
+        match self {
+            Self::Pair(_) => pin,
+            Self::MultiCopy(copies) => copies.on_received_write_done(volume, number, pin),
+        }
+    }
+
+    /// Handles the end of a metadata commit that the rules have started.
+    pub(in crate::replica) fn on_commit_durable(&mut self, volume: VolumeIndex, number: u64) {
+        self.copies_mut().on_commit_durable(volume, number);
+    }
+
+    /// Handles the end of a repair write that the rules have started.
+    pub(in crate::replica) fn on_repair_written(&mut self, out: &mut Output, id: u64, is_ok: bool) {
+        self.copies_mut().on_repair_written(out, id, is_ok);
+    }
+
+    /// The local rate settings for a resync with the peer.
+    pub(in crate::replica) fn resync_rate(
+        &self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        local: &Volume,
+    ) -> ResyncSettings {
+        if self.is_catch_up(volume, peer) { CATCH_UP_RATE } else { local.settings.resync }
+    }
+}
