@@ -282,17 +282,6 @@ pub struct SyncStatus {
 }
 
 impl ResourceStatus {
-    /// Whether the status can only be that of a multi-copy resource: it has several peers, or its copy or the peer's is
-    /// a connected asynchronous one. Such a copy stays Outdated, and in a pair a connected disk does not.
-    pub(crate) fn shows_multi_copy_rules(&self) -> bool {
-        let [peer] = &self.peers[..] else { return self.peers.len() > 1 };
-        let is_asynchronous = |(volume, link): (&VolumeStatus, &PeerVolumeStatus)| {
-            let disks = (volume.disk.min(link.peer_disk), volume.disk.max(link.peer_disk));
-            link.replication == ConnectionState::Connected && disks == (DiskState::Outdated, DiskState::UpToDate)
-        };
-        self.is_granted && peer.protocol == Some('A') && self.volumes.iter().zip(&peer.volumes).any(is_asynchronous)
-    }
-
     /// The peer to show in a format that has room for one: the Primary, or else the peer in the worst state.
     pub(crate) fn main_peer(&self) -> Option<&PeerStatus> {
         self.peers.iter().min_by_key(|peer| {

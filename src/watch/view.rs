@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::metrics::CertificateExpiry;
-use super::storage_view::StorageView;
 use super::{Report, Warning};
+use crate::api::StorageView;
 use crate::cluster::report::health::{self, Cause, HealthWarning};
 use crate::control::causes::Causes;
 use crate::control::copies::CopyStatus;

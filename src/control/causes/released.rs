@@ -1,8 +1,9 @@
 //! Recovers the causes from the sentences of a released status, for callers and members that send nothing else.
 
 use super::{Causes, DetachCause, DisconnectCause};
-use crate::control::status::{PeerStatus, ResourceStatus, VolumeStatus};
+use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
 use crate::model::copies::CopyFault;
+use crate::model::state::{ConnectionState, DiskState};
 
 /// Lowercase keywords, in the order in which they decide.
 const DISCONNECT_KEYWORDS: &[(&[&str], DisconnectCause)] = &[
@@ -30,7 +31,7 @@ const DETACH_KEYWORDS: &[(&[&str], DetachCause)] = &[
 impl Causes {
     /// The causes for a status that came without any.
     pub(crate) fn of_released(status: &ResourceStatus) -> Self {
-        Self { is_multi_copy: status.shows_multi_copy_rules(), ..Self::default() }
+        Self { is_multi_copy: shows_multi_copy_rules(status), ..Self::default() }
     }
 
     /// The cause of the peer's reason, if it has one.
@@ -44,6 +45,13 @@ impl Causes {
         let reason = volume.reason.as_deref()?;
         let cause = self.disks.get(&volume.number).copied().or_else(|| find_keyword(DETACH_KEYWORDS, reason));
         Some(cause.unwrap_or(DetachCause::Other))
+    }
+}
+
+impl PeerStatus {
+    /// The reason why the peer is disconnected, unless an operator has asked for that.
+    pub(crate) fn fault(&self) -> Option<&str> {
+        self.reason.as_deref().filter(|reason| !reason.contains("by the operator"))
     }
 }
 
@@ -62,4 +70,15 @@ fn disconnect_cause(reason: &str) -> DisconnectCause {
 
 fn find_keyword<T: Copy>(table: &[(&[&str], T)], reason: &str) -> Option<T> {
     table.iter().find(|(keywords, _)| keywords.iter().any(|keyword| reason.contains(keyword))).map(|(_, cause)| *cause)
+}
+
+/// Whether the status can only be that of a multi-copy resource: it has several peers, or its copy or the peer's is
+/// a connected asynchronous one. Such a copy stays Outdated, and in a pair a connected disk does not.
+fn shows_multi_copy_rules(status: &ResourceStatus) -> bool {
+    let [peer] = &status.peers[..] else { return status.peers.len() > 1 };
+    let is_asynchronous = |(volume, link): (&VolumeStatus, &PeerVolumeStatus)| {
+        let disks = (volume.disk.min(link.peer_disk), volume.disk.max(link.peer_disk));
+        link.replication == ConnectionState::Connected && disks == (DiskState::Outdated, DiskState::UpToDate)
+    };
+    status.is_granted && peer.protocol == Some('A') && status.volumes.iter().zip(&peer.volumes).any(is_asynchronous)
 }

@@ -24,7 +24,7 @@ use crate::engine::Inspection;
 use crate::io::task::{spawn, spawn_blocking};
 use crate::io::{clock, files};
 use crate::manager::Manager;
-use crate::replica::why::{Explanation, explain_with};
+use crate::replica::why::{Explanation, explain_with_causes};
 use crate::watch::view::NodeView;
 use crate::watch::{LastChecks, Report, ResourceReport, TimelineEntry, Warning};
 
@@ -117,7 +117,7 @@ impl Cache {
         for ResourceReport { status, .. } in &report.resources {
             let warning =
                 |Explanation { fact, rule, command }| Warning { subject: status.name.clone(), fact, rule, command };
-            let mut found = explain_with(status, copies.get(&status.name));
+            let mut found = explain_with_causes(status, &replicas[&status.name], copies.get(&status.name));
             if node.has_grants(&status.name).is_some() {
                 found.iter_mut().for_each(|it| adapt_one(it, &status.name, node.name(), &why_command));
             }

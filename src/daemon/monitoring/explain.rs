@@ -22,7 +22,7 @@ pub(in crate::daemon) async fn explain(
     let mut found: Vec<_> =
         warnings.map(|Warning { fact, rule, command, .. }| Explanation { fact, rule, command }).collect();
     found.extend(configuration_mismatch(node, running));
-    found.extend(why::explain_with(status, of_copies.as_ref()));
+    found.extend(why::explain_with_causes(status, &causes, of_copies.as_ref()));
     if found.is_empty() && of_copies.is_some() {
         // A copy does not know the state of the others, or what a verify has found.
         let of_cluster = cluster_advice::warnings(node, Some(name)).await.into_iter().map(|(_, warning)| warning);

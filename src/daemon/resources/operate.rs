@@ -477,11 +477,7 @@ fn with_cause(message: String, cause: Option<&str>) -> String {
 /// Returns a refusal if the connection is StandAlone, because a wait for the peer could never end.
 fn standalone_refusal(status: &ResourceStatus) -> Option<Refusal> {
     let is_alone = status.peers.iter().all(|peer| peer.connection == ConnectionState::StandAlone);
-    let cause = status
-        .peers
-        .iter()
-        .find_map(|peer| peer.reason.as_deref())
-        .filter(|reason| !reason.contains("by the operator"));
+    let cause = status.peers.iter().find_map(|peer| peer.fault());
     // Connecting again would end the same way.
     let verb = if cause.is_some() { "why" } else { "connect" };
     is_alone.then(|| Refusal {

@@ -191,7 +191,7 @@ impl ResourceLoop {
 
     /// The replica's causes, without those of the reasons that [`Self::status`] replaces.
     pub(super) fn causes(&self) -> Causes {
-        let mut causes = Causes { is_multi_copy: self.multi_copy.is_some(), ..Causes::default() };
+        let mut causes = self.resource.causes();
         for (index, volume) in self.spec.settings.volumes.iter().enumerate() {
             if self.opening[index].is_some() || self.reasons.of(index).is_some() {
                 causes.disks.remove(&volume.number.0);

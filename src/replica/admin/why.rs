@@ -39,12 +39,7 @@ fn explanation(fact: impl Into<String>, rule: &str, command: impl Into<Option<St
 /// Lists all problems of a resource, the most urgent first.
 #[must_use]
 pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
-    explain_with(status, None)
-}
-
-/// As [`explain`]. With the `copies` of a multi-copy resource, it leaves out what the warnings about those explain.
-pub(crate) fn explain_with(status: &ResourceStatus, copies: Option<&CopyStatus>) -> Vec<Explanation> {
-    explain_with_causes(status, &Causes::of_released(status), copies)
+    explain_with_causes(status, &Causes::of_released(status), None)
 }
 
 /// As [`explain`], with the causes that the replica has reported, and the `copies` of a multi-copy resource.

@@ -201,7 +201,10 @@ fn multi_copy_resource_has_no_link_to_explain_without_a_record_or_to_an_offline_
     let status = status(&[(LINK, json!("WFConnection")), (ROLE, json!("Secondary")), (DISK, json!("Inconsistent"))]);
     let facts = |copies: Value| -> Vec<String> {
         let copies = serde_json::from_value(json!({ "copies": copies })).unwrap();
-        explain_with(&status, Some(&copies)).into_iter().map(|it| it.fact).collect()
+        explain_with_causes(&status, &Causes::of_released(&status), Some(&copies))
+            .into_iter()
+            .map(|it| it.fact)
+            .collect()
     };
     assert_eq!(facts(json!([{"node": "bravo"}])), ["bravo does not answer"]);
     assert_eq!(facts(json!([{"node": "bravo", "is-offline": true}])), [""; 0]);
