@@ -66,6 +66,7 @@ fn links_lead_to_files_and_headings() {
 const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("README.md", 2),
     ("docs/dev/scheduler.md", 1),
+    ("docs/guide/attachments.md", 1),
     ("docs/guide/backup.md", 3),
     ("docs/guide/clients.md", 7),
     ("docs/guide/cluster.md", 11),

@@ -193,3 +193,12 @@ fn address_that_another_resource_needs_is_not_removed() {
     cluster.edit(|edit, _| plan_address(edit, "data", None)).unwrap();
     assert!(effective::primitives(&effective::written(&cluster.state), "data-ip").is_empty());
 }
+
+#[test]
+fn stored_attachment_and_contents_check_are_read_and_written_unchanged() {
+    let fixture = include_str!("../../../../../tests/compat/fixtures/attachment.json");
+    let written = serde_json::to_value(serde_json::from_str::<Volume>(fixture).unwrap()).unwrap();
+    for (key, value) in serde_json::from_str::<serde_json::Map<_, _>>(fixture).unwrap() {
+        assert_eq!(written[&key], value);
+    }
+}
