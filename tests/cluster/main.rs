@@ -74,6 +74,7 @@ mod resyncs;
 mod rollouts;
 mod saturation;
 mod schedules;
+mod scripts;
 mod self_fencing;
 mod services;
 mod snapshot_mounts;
