@@ -83,3 +83,12 @@ fn assert_copy_catches_up(site: &mut Site, volume: &Value) {
     let written = site.json(NEW_NODE, "status triple --json")[0]["devices"][0]["written"].as_u64().unwrap();
     assert!((72..1024).contains(&written), "the resync of 72 KiB has written {written} KiB");
 }
+
+#[test]
+fn exports_keep_their_stored_form_and_are_absent_while_unused() {
+    let (stored, mut volume) =
+        (include_str!("fixtures/exports.json").trim(), shimai::cluster::catalog::Volume::default());
+    assert!(!serde_json::to_string(&volume).unwrap().contains("exports"));
+    volume.exports = serde_json::from_str(stored).unwrap();
+    assert!(serde_json::to_string(&volume).unwrap().contains(&format!("\"exports\":{stored}")));
+}
