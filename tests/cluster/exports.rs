@@ -1,5 +1,6 @@
 //! `volume export`, with QEMU and libnbd as clients and with the options that the command prints.
 
+use crate::doc_cluster::{commands, section};
 use crate::harness::network::inside;
 use crate::harness::node::SHIMAI;
 use crate::harness::tools::{find, kill, output, run};
@@ -198,6 +199,19 @@ fn certificate_opens_only_the_live_contents_of_its_volumes() {
     lab.ok(0, "snapshot rollback data one --yes");
     vm.assert_refused("does not have the contents with this id");
     run(&mut Printed::export(&lab, "vm1", "data").libnbd("h.pwrite(bytes(512), 0)"));
+}
+
+#[test]
+fn commands_of_the_guide_give_a_working_disk() {
+    let (lab, mut text) = (VolumeLab::new(), String::new());
+    for line in commands(section(include_str!("../../docs/guide/virtual-machines.md"), "Export a volume")) {
+        let mut command = Command::new(SHIMAI);
+        command.current_dir(lab.scratch()).env("SHIMAI_RUN_DIR", lab.node(0).run_dir());
+        text = run(command.args(line.replace("10G", "8M").split(' ').skip(1)));
+    }
+    assert!(lab.scratch().join("vm1/client-key.pem").exists());
+    run(Printed { text, namespace: lab.network.hub.clone() }.qemu_io().args(["-c", "write -P 5 0 1M"]));
+    assert_eq!(lab.size_and_fill("data").1, 5);
 }
 
 fn restart_with(lab: &mut VolumeLab, side: usize, option: &str) {

@@ -84,6 +84,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/snapshots.md", 5),
     ("docs/guide/split-brain.md", 2),
     ("docs/guide/troubleshooting.md", 3),
+    ("docs/guide/virtual-machines.md", 1),
     ("docs/guide/volumes.md", 3),
     ("docs/install.md", 3),
     ("docs/reference/commands.md", 2),

@@ -55,7 +55,7 @@ impl fmt::Display for Instructions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [_, object, _, drive] = self.qemu.each_ref().map(|argument| argument.replace('\'', r"'\''"));
         writeln!(f, "QEMU:\n  -object '{object}' \\\n  -drive '{drive}'\n")?;
-        writeln!(f, "libvirt (qemu.conf: nbd_tls_x509_cert_dir = {:?}):", self.credentials)?;
+        writeln!(f, "libvirt >= 9.2 (qemu.conf: nbd_tls_x509_cert_dir = {:?}):", self.credentials)?;
         self.libvirt.lines().try_for_each(|line| writeln!(f, "  {line}"))?;
         write!(f, "\nlibnbd, `shimai map`:\n  '{}'", self.uri)
     }
