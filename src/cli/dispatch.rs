@@ -38,6 +38,13 @@ pub(super) fn try_parse_arguments<A: Parser>(command_line: impl IntoIterator<Ite
         let error = command.try_get_matches_from(&command_line).err().unwrap_or(error);
         // The output may be closed; the exit code still reports the result.
         let _ = error.print();
+        if error.use_stderr() && command_line.iter().any(|word| word == json::OPTION) {
+            json::print_error(
+                crate::api::ErrorKind::Invalid,
+                error.to_string().split("\n\n").next().unwrap_or_default(),
+                EXIT_USAGE,
+            );
+        }
         usage_exit(&error)
     })
 }

@@ -239,14 +239,14 @@ pub(crate) fn version(state: &ClusterState) -> u64 {
 }
 
 pub(crate) fn operation_view(state: &ClusterState, record: &RequestRecord) -> OperationView {
-    let RequestRecord { id, command, volume, object, caller, key, started, ended, .. } = record.clone();
+    let RequestRecord { id, command, volume, object, caller, key, started, ended, obstacle, .. } = record.clone();
     let (state, error) = match catalog::request_outcome(state, record) {
         None => (OperationState::Running, None),
         Some(Ok(())) => (OperationState::Succeeded, None),
         Some(Err(error)) => (OperationState::Failed, Some(api_error(error))),
     };
     let (id, key, started, ended) = (Id(id), key.map(|key| key.text), started.0, ended.map(|at| at.0));
-    build!(OperationView { id, command, volume, object, caller, key, state, started, ended, error })
+    build!(OperationView { id, command, volume, object, caller, key, state, started, ended, obstacle, error })
 }
 
 pub(crate) fn api_error(error: CatalogError) -> ApiError {

@@ -135,6 +135,8 @@ pub enum Note {
     ScheduleCreated { job: Job, volume: String, first_run: String },
     #[error("changed the {job} schedule of {volume}")]
     ScheduleChanged { job: Job, volume: String },
+    #[error("the {job} schedule of {volume} is unchanged")]
+    ScheduleUnchanged { job: Job, volume: String },
     #[error("deleted the {job} schedule of {volume}")]
     ScheduleDeleted { job: Job, volume: String },
     /// A kind that a later release has added.

@@ -84,7 +84,7 @@ fn operations(operations: &[OperationView]) -> String {
             it.state.to_string(),
             it.caller.clone(),
             words.join(" "),
-            or_none(&it.error),
+            it.obstacle.clone().unwrap_or_else(|| or_none(&it.error)),
         ]
     };
     table(["OPERATION", "STARTED", "STATE", "CALLER", "COMMAND", "ERROR"], operations.iter().map(row))

@@ -52,6 +52,9 @@ pub struct OperationView {
     pub started: u64,
     /// When its end was recorded.
     pub ended: Option<u64>,
+    /// What delays a running evacuation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
     /// Why it has failed.
     pub error: Option<ApiError>,
 }

@@ -143,6 +143,7 @@ async fn record_end(context: &Context, result: Outcome) -> Outcome {
     if let Err(error) = &result
         && matches!(error.kind(), K::Busy | K::NoQuorum | K::OutcomeUnknown | K::Unfinished)
     {
+        set_obstacle(context, Some(&error.message)).await;
         let message = format!("the evacuation is delayed, and continues without this command: {error}");
         return Err(CatalogError::of(K::Unfinished, message).next(format!("operation wait {}", Id(id))));
     }
@@ -155,6 +156,20 @@ async fn record_end(context: &Context, result: Outcome) -> Outcome {
     };
     let recorded = manager.update_catalog(end).await;
     result.and(recorded)
+}
+
+/// Shows in the record what delays the evacuation, if this member has quorum.
+async fn set_obstacle(context: &Context, obstacle: Option<&str>) {
+    let Some(manager) = context.node.try_manager().filter(|manager| manager.current_state().is_some()) else { return };
+    let (id, own) = (context.record(), own_goal(&manager));
+    let set = |edit: &mut Edit<'_>| {
+        let record =
+            edit.catalog.requests.iter_mut().find(|it| Some(it.id) == id && it.ended.is_none() && it.goal == own);
+        record.into_iter().for_each(|record| record.obstacle = obstacle.map(str::to_owned));
+        Ok(())
+    };
+    // The next attempt stores it again.
+    let _ = manager.update_catalog(set).await;
 }
 
 async fn plan(manager: &Arc<Manager>, old: &str) -> Result<Changes, CatalogError> {
@@ -177,6 +192,7 @@ async fn run(context: &Context, old: &str, changes: Changes) -> Outcome {
                 return Err(CatalogError::of(ErrorKind::Unfinished, "another member has taken it over"));
             }
         }
+        set_obstacle(context, None).await;
         match replacement {
             _ if state.catalog().volumes.get(name).is_none_or(|volume| volume.host(old).is_none()) => {}
             Some(request) => run.add_copy(request).await?,

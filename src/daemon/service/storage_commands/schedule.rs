@@ -33,7 +33,7 @@ pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSc
             Note::ScheduleCreated { volume, job, first_run: date::date(clock::time_of_day().as_secs() + interval) }
         }
         (true, true) => Note::ScheduleChanged { volume, job },
-        (true, false) => Note::Unchanged,
+        (true, false) => Note::ScheduleUnchanged { volume, job },
     });
     Ok(())
 }

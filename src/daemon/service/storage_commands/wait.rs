@@ -53,10 +53,11 @@ pub(in crate::daemon) async fn wait_for_request(
     let name = record.volume.as_deref().or(record.object.as_deref()).unwrap_or_default();
     let waiter = Waiter { node, out, name, before: Arc::clone(&before) };
     let check = |state: &ClusterState| {
-        if catalog::request_outcome(state, request_record(state, id)?).is_some() {
+        let record = request_record(state, id)?;
+        if catalog::request_outcome(state, record).is_some() {
             return Ok(None);
         }
-        let activity = format!("waiting for the operation {}", Id(id));
+        let activity = record.obstacle.clone().unwrap_or_else(|| format!("waiting for the operation {}", Id(id)));
         let volume = record.volume.as_ref().and_then(|name| state.catalog().volumes.get(name));
         let Some(volume) = volume.filter(|_| record.goal != catalog::Goal::SnapshotReady) else {
             return pending(activity, [], true);

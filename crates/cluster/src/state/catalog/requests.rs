@@ -42,6 +42,9 @@ pub struct RequestRecord {
     pub started: Timestamp,
     /// When its end was recorded.
     pub ended: Option<Timestamp>,
+    /// What delays a running evacuation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
     /// Why it has failed.
     pub error: Option<CatalogError>,
 }
