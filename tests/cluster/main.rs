@@ -82,6 +82,7 @@ mod snapshot_transfers;
 mod snapshots;
 mod stall_times;
 mod start_retries;
+mod storage_api;
 mod store_faults;
 mod stores;
 mod tenures;

@@ -100,7 +100,8 @@ impl VolumeLab {
         self
     }
 
-    fn build(count: usize, crash_point: Option<&str>) -> Self {
+    /// Starts the daemons without forming a cluster.
+    pub(crate) fn unjoined(count: usize, crash_point: Option<&str>) -> Self {
         assert_root();
         let network = Network::new(count);
         let dir = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("there is room for a directory");
@@ -112,6 +113,11 @@ impl VolumeLab {
         });
         let mut lab = Self { nodes: nodes.collect(), network, is_running: vec![false; count], rules: Rules::Pair, dir };
         (0..count).for_each(|side| lab.start(side, crash_point));
+        lab
+    }
+
+    fn build(count: usize, crash_point: Option<&str>) -> Self {
+        let lab = Self::unjoined(count, crash_point);
         lab.ok(0, &format!("cluster init lab --address {}", address(0)));
         (1..count).for_each(|side| lab.join(side, &lab.ok(0, "cluster token")));
         let votes = lab.ok(count - 1, "quorum status");

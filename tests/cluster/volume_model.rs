@@ -146,6 +146,14 @@ impl ModelRun {
             let barrier = format!("schedule create {} verify --every {}h", self.other_volume(line), 100 + self.step);
             self.lab.wait_for_output(side, &barrier, "the verify schedule");
         }
+        if line.starts_with("node evacuate") {
+            // An evacuation outlives the daemon that has begun it.
+            until("the evacuation ends", 3 * WAIT_TIMEOUT, || {
+                let listed = self.lab.ok(side, "operation list");
+                let is_running = |row: &str| row.contains("node evacuate") && row.contains("  running  ");
+                if listed.lines().any(is_running) { Err(listed) } else { Ok(()) }
+            });
+        }
         self.settle();
         let is_done = is_done(self);
         assert!(is_done || !output.status.success(), "{line} has succeeded without effect: {}", self.listed);

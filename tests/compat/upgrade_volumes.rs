@@ -23,6 +23,14 @@ fn created_volumes_and_their_commands_work_throughout_a_rolling_upgrade() {
     create_cluster(&mut site);
     let numbers = member_numbers(&site.json("alpha", "cluster status --json"));
     let clients = VOLUMES.map(|volume| Client::start(&site, volume));
+    if let Some(release) = site.programs.remove("alpha") {
+        // The package is upgraded, and the daemon has not been restarted.
+        run_commands(&site, "alpha", "new-client", 2);
+        assert_eq!(site.json("alpha", "volume show pair --json")["size"], 16 << 20);
+        let refusal = site.try_run("alpha", "snapshot create pair keyed --key k", "").unwrap_err();
+        assert!(refusal.contains("shimaid is older"), "{refusal}");
+        site.programs.insert("alpha", release);
+    }
     let wait_for_progress = || clients.iter().for_each(Client::wait_for_progress);
 
     for member in ["bravo", NEW_NODE, "alpha"] {

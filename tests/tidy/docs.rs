@@ -67,6 +67,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("README.md", 2),
     ("docs/dev/scheduler.md", 1),
     ("docs/guide/attachments.md", 1),
+    ("docs/guide/automation.md", 1),
     ("docs/guide/backup.md", 3),
     ("docs/guide/clients.md", 7),
     ("docs/guide/cluster.md", 11),

@@ -8,6 +8,7 @@ mod exports;
 mod model;
 mod node_choice;
 mod operations;
+mod requests;
 mod snapshot_parts;
 mod transactions;
 mod users;

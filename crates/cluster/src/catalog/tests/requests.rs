@@ -1,0 +1,115 @@
+//! Idempotency keys, expected ids, labels and the records of requests.
+
+use super::*;
+use crate::catalog::submission::ENDED_MAX;
+use shimai_model::error_kind::ErrorKind;
+
+fn submission(key: Option<&str>, target: Target) -> Submission {
+    let key = key.map(|text| RequestKey { text: text.into(), digest: format!("{target:?}") });
+    let record = RequestRecord { volume: Some("data".into()), key, ..RequestRecord::default() };
+    Submission { record, target, ..Submission::default() }
+}
+
+/// Plans the creation of `data` with the key `new`, and returns the id of its record.
+fn create(edit: &mut Edit<'_>, offers: &NodeOffers) -> Result<u64, CatalogError> {
+    let (request, origin) = (request("data"), Origin::Blank { size: MIB });
+    let planned = submission(Some("new"), Target::NewVolume).plan(edit, &Goal::Committed, |edit| {
+        let volume = check_new_volume(edit, &request, origin)?;
+        plan_create(edit, &request, origin, volume, offers)
+    });
+    planned.map(|it| it.record.unwrap())
+}
+
+fn delete(cluster: &mut Cluster, submission: &Submission) -> Result<Option<u64>, ErrorKind> {
+    let planned =
+        cluster.edit(|edit, _| submission.plan(edit, &Goal::Committed, |edit| plan_delete(edit, "data", false)));
+    planned.map(|it| it.record).map_err(|error| error.kind())
+}
+
+fn outcome(cluster: &Cluster, id: u64) -> Option<Result<(), ErrorKind>> {
+    request_outcome(&cluster.state, cluster.state.catalog().request(id).unwrap()).map(|it| it.map_err(|it| it.kind()))
+}
+
+#[test]
+fn of_two_concurrent_requests_with_one_key_the_second_finds_the_first() {
+    let mut cluster = Cluster::new();
+    let (_, late) = cluster.propose(create).unwrap();
+    let id = cluster.edit(create).unwrap();
+    assert!(!cluster.apply(&late.unwrap()) && cluster.edit(create).is_err());
+    let found = |target| submission(Some("new"), target).repetition(cluster.state.catalog()).map_err(|it| it.kind());
+    assert_eq!(found(Target::NewVolume), Ok(Some(Repetition { record: Some(id) })));
+    assert_eq!(found(Target::Other), Err(ErrorKind::Conflict));
+}
+
+#[test]
+fn undone_request_keeps_its_result_and_frees_its_key() {
+    let mut cluster = Cluster::new();
+    let first = cluster.edit(create).unwrap();
+    assert_eq!(outcome(&cluster, first), None);
+    cluster.lose("a");
+    cluster.advance();
+    let second = cluster.edit(create).unwrap();
+    cluster.settle("data");
+    assert_eq!([first, second].map(|id| outcome(&cluster, id)), [Some(Err(ErrorKind::Failed)), Some(Ok(()))]);
+}
+
+#[test]
+fn late_delete_spares_a_new_volume_of_the_same_name() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    let by_key = submission(Some("gone"), Target::Other);
+    let by_id = Submission {
+        expected_volume: Some(("data".into(), cluster.volume("data").id)),
+        ..submission(None, Target::Other)
+    };
+    let id = delete(&mut cluster, &by_key).unwrap().unwrap();
+    cluster.settle("data");
+    cluster.edit(create).unwrap();
+    assert!(cluster.state.catalog().request(id).unwrap().ended.is_some());
+    assert_eq!(
+        [by_key, by_id].map(|it| delete(&mut cluster, &it)),
+        [Err(ErrorKind::Conflict), Err(ErrorKind::NotFound)]
+    );
+}
+
+#[test]
+fn ended_records_expire_but_running_ones_and_the_key_of_a_volume_stay() {
+    let mut cluster = Cluster::new();
+    let id = cluster.edit(create).unwrap();
+    for (round, record) in [(0, Some(id)), (1, None)] {
+        for index in 0..ENDED_MAX + 2 {
+            let other = submission(Some(&format!("{round}-{index}")), Target::Other);
+            cluster.edit(|edit, _| other.plan(edit, &Goal::Saved, |_| Ok(()))).unwrap();
+        }
+        assert!(cluster.state.catalog().requests.len() <= ENDED_MAX + 2);
+        let found = submission(Some("new"), Target::NewVolume).repetition(cluster.state.catalog());
+        assert_eq!(found, Ok(Some(Repetition { record })));
+        cluster.settle("data");
+    }
+}
+
+#[test]
+fn plain_request_and_barrier_leave_the_log_readable_for_older_members() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    let before = cluster.state.clone();
+    assert!(!cluster.apply(&Edit::barrier("a")) && cluster.state == before);
+    assert_eq!(delete(&mut cluster, &submission(None, Target::Other)), Ok(None));
+    assert!(cluster.state.required_level() < SAFETY_LEVEL && cluster.state.catalog().requests.is_empty());
+}
+
+#[test]
+fn labels_are_checked_and_raise_the_level() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    let long = "x".repeat(600);
+    for (name, value, is_valid) in [
+        ("", "x", false),
+        ("a b", "x", false),
+        ("a", "\n", false),
+        ("a.io/b", &long, true),
+        ("c", &long, false),
+        ("a.io/b", "", true),
+    ] {
+        let changes = [(name.to_owned(), value.to_owned())].into();
+        assert_eq!(cluster.edit(|edit, _| change_labels(edit, "data", None, &changes)).is_ok(), is_valid, "{name}");
+    }
+    assert!(cluster.volume("data").labels.is_empty() && cluster.state.required_level() == SAFETY_LEVEL);
+}
