@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::metrics::CertificateExpiry;
 use super::{Report, Warning};
-use crate::api::StorageView;
+use crate::api::view::StorageView;
 use crate::cluster::report::health::{self, Cause, HealthWarning};
 use crate::control::causes::Causes;
 use crate::control::copies::CopyStatus;

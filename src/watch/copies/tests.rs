@@ -4,10 +4,10 @@ use super::*;
 use crate::control::status::{ResourceStatus, samples};
 use crate::control::vitals::Vitals;
 use crate::model::state::{DiskState, Role};
-use crate::watch::ResourceReport;
 use crate::watch::check::{Check, CheckScope, failure_reason};
 use crate::watch::metrics::render_with;
 use crate::watch::view::NodeView;
+use crate::watch::{Report, ResourceReport};
 
 /// Two synchronous copies, an asynchronous one, and a diskless host.
 fn healthy() -> CopyStatus {
