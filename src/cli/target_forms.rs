@@ -131,7 +131,8 @@ mod tests {
     #[test]
     fn resource_colon_peer_target_resolves_to_the_resource() {
         let case = |resource: &str, input: &str| {
-            let named = resolve_peer_target(&config(resource), "alpha", input.parse().unwrap());
+            let named = resolve_peer_target(&config(resource), "alpha", input.parse().unwrap())
+                .map_err(|error| error.to_string());
             named.map(|target| (target.resource.unwrap_or_default(), target.volume))
         };
         assert_eq!(case("data", "data:bravo"), Ok(("data".into(), None)));

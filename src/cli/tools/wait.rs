@@ -204,7 +204,8 @@ mod tests {
 
     #[test]
     fn invalid_wait_option_is_refused_with_a_message() {
-        let error_message = |argument: &str| WaitOptions::parse("wait-sync", &[argument.to_owned()]).unwrap_err();
+        let error_message =
+            |argument: &str| WaitOptions::parse("wait-sync", &[argument.to_owned()]).unwrap_err().to_string();
         assert_eq!(error_message("--wfc-timeout=soon"), "invalid number of seconds \"soon\" (0 waits forever)");
         assert_eq!(
             error_message("--wait-after-sb=maybe"),
