@@ -1,5 +1,6 @@
 //! Storage commands as programs use them: repeated, concurrent, without waiting, and on any member.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
@@ -72,7 +73,7 @@ fn script_of_the_guide_builds_a_cluster_and_changes_nothing_the_second_time() {
     };
     let record = || {
         lab.wait_until_idle();
-        let operations = Vec::from_iter(items(&json(&lab, 0, "operation list")).map(id_of));
+        let operations = BTreeSet::from_iter(items(&json(&lab, 0, "operation list")).map(id_of));
         let StorageView { pools, volumes, .. } = watch(&lab, 0, None);
         (operations, pools, volumes, lab.ok(0, "config history"))
     };

@@ -58,7 +58,9 @@ pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &ReplySink)
                 .requests
                 .iter()
                 .filter(|it| selection.volume.is_none() || it.volume == selection.volume);
-            Reply::Operations(view.list(records.map(|record| operation_view(&state, record)).collect()))
+            let mut all: Vec<_> = records.map(|record| operation_view(&state, record)).collect();
+            all.sort_by_key(|operation| operation.started);
+            Reply::Operations(view.list(all))
         }
         _ => storage_query::answer(&view, request)?,
     };

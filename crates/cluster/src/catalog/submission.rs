@@ -185,9 +185,9 @@ impl Submission {
             let message = format!("{RUNNING_MAX} operations are running, which is the limit");
             return Err(CatalogError::of(ErrorKind::Busy, message).next("operation list"));
         }
-        // A long request expires by the time of its end, so that its caller can still read the result.
+        // Records expire in the order of their ends, whatever the clocks of the members showed.
         for _ in ENDED_MAX..ended {
-            let oldest = requests.iter().filter(|it| it.ended.is_some()).min_by_key(|it| it.ended).map(|it| it.id);
+            let oldest = requests.iter().find(|it| it.ended.is_some()).map(|it| it.id);
             requests.retain(|it| Some(it.id) != oldest);
         }
         requests.push(record);

@@ -122,13 +122,9 @@ impl Transaction {
         if catalog.recent.len() > RECENT_MAX {
             catalog.recent.pop_front();
         }
-        catalog.requests.retain(|record| !self.removed_requests.contains(&record.id));
-        for record in self.requests {
-            match catalog.requests.iter_mut().find(|known| known.id == record.id) {
-                Some(known) => *known = record,
-                None => catalog.requests.push(record),
-            }
-        }
+        let is_replaced = |id| self.removed_requests.contains(&id) || self.requests.iter().any(|it| it.id == id);
+        catalog.requests.retain(|record| !is_replaced(record.id));
+        catalog.requests.extend(self.requests);
         update(&mut catalog.pools, self.pools);
         update(&mut catalog.volumes, self.volumes);
         catalog.tombstones.retain(|id, _| !self.removed_tombstones.contains(id));

@@ -55,7 +55,7 @@ pub struct Catalog {
     /// The number of voters that the cluster keeps. `None` if there is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub voters_max: Option<usize>,
-    /// The running and the recent requests, oldest first.
+    /// The running and the recent requests, in the order of their last changes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub requests: Vec<RequestRecord>,
 }
