@@ -186,3 +186,21 @@ fn evacuation_outlives_its_client_and_its_daemon_and_a_watch_follows_it() {
     assert_eq!(["one", "two"].map(|name| lab.size_and_fill(name)), [(4 << 20, 7); 2]);
     check(&lab, &[("node evacuate alpha", "unchanged")]);
 }
+
+#[test]
+fn cancelled_evacuation_moves_no_further_volume() {
+    let lab = &VolumeLab::new();
+    for name in ["one", "two"] {
+        lab.ok(0, &format!("volume create {name} --size 4M --nodes alpha,bravo --multi-copy"));
+    }
+    lab.fill("one", 7);
+    lab.ok(0, "volume set one c-plan-ahead=0 resync-rate=4k");
+    let id = id_of(&json(lab, 0, "node evacuate alpha --no-wait")["operation"]);
+    lab.wait_for_output(0, "volume show one", "replaced-by:charlie");
+    assert_eq!(id_of(&json(lab, 1, "node evacuate alpha --no-wait")["operation"]), id);
+    let (cancel, wait) = (format!("operation cancel {id}"), format!("operation wait {id}"));
+    check(lab, &[(&cancel, "changed"), (&cancel, "unchanged"), (&wait, "failed")]);
+    lab.ok(0, "volume set one resync-rate=100M");
+    lab.wait_until_idle();
+    check(lab, &[("volume remove-copy one alpha", "not-found"), ("volume add-copy two charlie", "changed")]);
+}
