@@ -42,6 +42,12 @@ fn storage_report_keeps_every_field() {
 }
 
 #[test]
+fn catalog_with_absent_hosts_keeps_every_field() {
+    let fixture = include_bytes!("fixtures/catalog-absent-hosts.json");
+    crate::samples::assert_survives::<shimai::cluster::catalog::Catalog>("the catalog", fixture);
+}
+
+#[test]
 fn stored_catalog_transaction_applies_and_keeps_every_field() {
     let transaction: Value = serde_json::from_slice(include_bytes!("fixtures/catalog-transaction.json")).unwrap();
     let report = json!({"Attribute": {"node": "alpha", "name": "#catalog", "value": transaction.to_string()}});
