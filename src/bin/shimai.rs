@@ -14,6 +14,9 @@ fn main() -> ExitCode {
     if let Some(exit) = program.as_deref().and_then(daemon::run_as_file_system_helper) {
         return exit;
     }
+    if let Some(exit) = program.as_deref().and_then(daemon::run_as_backup_worker) {
+        return exit;
+    }
     // When running as the daemon, this program starts services through a link to itself.
     if program.as_ref().is_some_and(|program| Path::new(program).ends_with(daemon::IN_CGROUP)) {
         return daemon::run_in_cgroup(command_line);

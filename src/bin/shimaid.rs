@@ -15,8 +15,8 @@ fn main() -> ExitCode {
     if Path::new(&program).ends_with(daemon::IN_CGROUP) {
         return daemon::run_in_cgroup(arguments);
     }
-    if program == daemon::BACKUP_WORKER {
-        return daemon::run_backup_worker(arguments);
+    if let Some(exit) = daemon::run_as_backup_worker(&program) {
+        return exit;
     }
     if program == daemon::GROW_DEVICES {
         return daemon::run_grow_devices(arguments);

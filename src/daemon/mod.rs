@@ -38,7 +38,7 @@ pub use crate::manager::agents::{
 };
 pub use host::arguments::{Arguments, Invocation, TlsMode};
 pub use start::{run, run_invocation};
-pub use storage::backups::{BACKUP_WORKER, run_backup_worker};
+pub use storage::backups::run_as_backup_worker;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]

@@ -3,9 +3,12 @@
 //! [`backup::take`] runs in a child of the daemon's own executable. A thread that hangs in the target's file system would
 //! keep the daemon from exiting or being replaced, with its disks locked. The daemon never touches the target.
 
-use std::ffi::OsString;
+use std::env;
+use std::ffi::OsStr;
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::process::{ExitCode, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -21,8 +24,11 @@ use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::model::error_kind::ErrorKind;
 
-/// The program name under which the daemon's executable must call [`run_backup_worker`].
-pub const BACKUP_WORKER: &str = "shimai-backup";
+/// The name of the child process.
+const WORKER_NAME: &str = "shimai-backup";
+
+/// Whether this program's `main` can be the child.
+static HAS_ENTRY_POINT: AtomicBool = AtomicBool::new(false);
 
 /// The time after which a backup is killed, so that one that hangs does not block its schedule forever.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -65,8 +71,8 @@ pub(in crate::daemon) async fn take(node: &Node, job: &Job, out: &ReplySink) -> 
 
 async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<String, BackupError> {
     let daemon = Daemon { socket: node.run_dir().join("control.sock"), timeout: REQUEST_TIMEOUT };
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0(BACKUP_WORKER).arg(serde_json::to_string(&(daemon, job))?).env_clear();
+    let mut command = Command::new(worker_program());
+    command.arg0(WORKER_NAME).arg(serde_json::to_string(&(daemon, job))?).env_clear();
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let (mut lines, mut summary) = (BufReader::new(child.stdout.take().expect("it is piped")).lines(), Vec::new());
     while let Some(line) = lines.next_line().await? {
@@ -90,9 +96,25 @@ async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<String, Ba
     Err(BackupError::Died(child.wait().await?))
 }
 
-/// Runs as the child process that takes one backup for the daemon.
-pub fn run_backup_worker(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    let argument = arguments.next().unwrap_or_default();
+/// This executable. For a program that only embeds the daemon, the `shimai` beside it or in its `PATH`.
+fn worker_program() -> PathBuf {
+    if HAS_ENTRY_POINT.load(Ordering::Relaxed) {
+        return "/proc/self/exe".into();
+    }
+    let (own, path) = (env::current_exe().unwrap_or_default(), env::var_os("PATH").unwrap_or_default());
+    let directories = own.parent().map(PathBuf::from).into_iter().chain(env::split_paths(&path));
+    directories.map(|directory| directory.join("shimai")).find(|it| it.is_file()).unwrap_or_else(|| "shimai".into())
+}
+
+/// Takes one backup for the daemon if `program`, the first word of the command line, says that this process is its child. Call it
+/// at the start of `main`. A program that does not call it needs `shimai` for its backups.
+#[must_use]
+pub fn run_as_backup_worker(program: &OsStr) -> Option<ExitCode> {
+    HAS_ENTRY_POINT.store(true, Ordering::Relaxed);
+    (program == WORKER_NAME).then(|| run_worker(&env::args_os().nth(1).unwrap_or_default()))
+}
+
+fn run_worker(argument: &OsStr) -> ExitCode {
     let send = |line: Line| {
         // Without the daemon, the backup's next request fails.
         let _ = writeln!(io::stdout(), "{}", serde_json::to_string(&line).expect("a line has no maps"));
@@ -109,4 +131,16 @@ pub fn run_backup_worker(mut arguments: impl Iterator<Item = OsString>) -> ExitC
     };
     send(line);
     exit
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_program_with_the_entry_point_is_its_own_worker() {
+        assert!(worker_program().ends_with("shimai"));
+        assert!(run_as_backup_worker("shimaid".as_ref()).is_none());
+        assert_eq!(worker_program(), PathBuf::from("/proc/self/exe"));
+    }
 }
