@@ -35,6 +35,12 @@ const REBUILD_AFTER: &str = "rebuild-after";
 /// The option of the catalog that lets network clients write to a volume that the cluster mounts.
 pub(in crate::daemon) const NETWORK_WRITES: &str = "allow-network-writes";
 
+/// The longest string in a `.res` file.
+const HANDLER_BYTES_MAX: usize = 255;
+
+/// The bytes that release 0.2.0 adds to a handler, apart from the program's path and the volume's name.
+const RELEASED_RESYNC_COMMANDS: [(&str, usize); 2] = [("before-resync-target", 42), ("after-resync-target", 32)];
+
 /// Returns the `.res` text of a volume that has copies.
 pub(in crate::daemon) fn render(state: &ClusterState, name: &str, volume: &Volume) -> String {
     let is_ipv6 = common_family(state, volume.hosts().map(|(node, copy)| (node, copy.address))) == Some(true);
@@ -96,21 +102,16 @@ pub(in crate::daemon) fn check_address_family(
 /// Checks that a node could run the volume with its options.
 pub(in crate::daemon) fn check(name: &str, volume: &Volume) -> Result<(), CatalogError> {
     let invalid = |why: String| CatalogError::usage(format!("the options of {name} are invalid: {why}"));
-    if let Some(key) = volume.options.keys().find(|key| !volume.is_multi_copy && catalog::is_multi_copy_option(key)) {
-        let option = key.trim_start_matches("options.");
-        return Err(CatalogError::usage(format!(
-            "a two-copy volume cannot have the option {option}: the cluster's quorum decides which node may write"
-        )));
-    }
-    if volume.is_multi_copy && volume.options.get("net.protocol").is_some_and(|it| !it.eq_ignore_ascii_case("C")) {
-        return Err(CatalogError::usage(format!(
-            "a volume with more than two hosts needs protocol C; for an asynchronous copy, run `shimai volume add-copy {name} NODE --async`"
-        )));
-    }
-    let nodes = &["a", "b", "c"][..2 + usize::from(volume.is_multi_copy)];
     let mut set = CopySet::default();
-    set.hosts = nodes.iter().map(|node| ((*node).to_owned(), CopyHost::default())).collect();
-    let set = Some(&set).filter(|_| volume.is_multi_copy);
+    let (nodes, set) = if volume.is_multi_copy {
+        check_multi_copy_options(name, volume)?;
+        let nodes = &["a", "b", "c"];
+        set.hosts = nodes.iter().map(|node| ((*node).to_owned(), CopyHost::default())).collect();
+        (&nodes[..], Some(&set))
+    } else {
+        check_pair_options(volume)?;
+        (&["a", "b"][..], None)
+    };
     let example = |(node_id, node): (u8, &&str)| {
         let mut copy = VolumeCopy::default();
         (copy.node_id, copy.disk.path) = (node_id, "/disk".into());
@@ -127,6 +128,36 @@ pub(in crate::daemon) fn check(name: &str, volume: &Volume) -> Result<(), Catalo
         .and_then(|_| digest(&resource, "verify-alg", volume.options.get("net.verify-alg").map(String::as_str)))
         .map(drop)
         .map_err(|error| invalid(error.to_string()))
+}
+
+fn check_pair_options(volume: &Volume) -> Result<(), CatalogError> {
+    if let Some(key) = volume.options.keys().find(|key| catalog::is_multi_copy_option(key)) {
+        let option = key.trim_start_matches("options.");
+        return Err(CatalogError::usage(format!(
+            "a two-copy volume cannot have the option {option}: the cluster's quorum decides which node may write"
+        )));
+    }
+    Ok(())
+}
+
+fn check_multi_copy_options(name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    if volume.options.get("net.protocol").is_some_and(|it| !it.eq_ignore_ascii_case("C")) {
+        return Err(CatalogError::usage(format!(
+            "a volume with more than two hosts needs protocol C; for an asynchronous copy, run `shimai volume add-copy {name} NODE --async`"
+        )));
+    }
+
+    // A member of release 0.2.0 puts its own command before these handlers, and cannot start the volume if the result is too long.
+    let program = std::env::current_exe().unwrap_or_default().with_file_name("shimai");
+    for (handler, words) in RELEASED_RESYNC_COMMANDS {
+        let limit = HANDLER_BYTES_MAX.saturating_sub(program.as_os_str().len() + name.len() + words);
+        if volume.options.get(&format!("handlers.{handler}")).is_some_and(|command| command.len() > limit) {
+            return Err(CatalogError::usage(format!(
+                "the handler {handler} of {name} can have at most {limit} bytes; put its commands into a script"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Applies `OPTION=VALUE` pairs to a volume. An empty value resets the option.
@@ -320,6 +351,20 @@ mod tests {
         let text = render(&state, "data", volume);
         let config = Config::load("t.res", &MemoryFiles::single("t.res", text.clone()));
         config.unwrap_or_else(|errors| panic!("{text}{errors:?}")).resolve("data", "alpha").unwrap()
+    }
+
+    #[test]
+    fn resync_handler_leaves_room_for_the_command_of_an_old_member() {
+        let program = std::env::current_exe().unwrap().with_file_name("shimai");
+        for (when, end) in [("before", "begin data || exit; "), ("after", "end data; ")] {
+            let room = 255 - format!("'{}' volume resync-snapshot {end}", program.display()).len();
+            for (is_multi_copy, bytes, fits) in [(true, room, true), (true, room + 1, false), (false, 255, true)] {
+                let mut volume = Volume::default();
+                (volume.is_multi_copy, volume.size) = (is_multi_copy, 1 << 30);
+                volume.options.insert(format!("handlers.{when}-resync-target"), "x".repeat(bytes));
+                assert_eq!(check("data", &volume).is_ok(), fits, "{when} {bytes}");
+            }
+        }
     }
 
     #[test]
