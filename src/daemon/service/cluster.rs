@@ -31,7 +31,7 @@ use crate::daemon::monitoring::storage_status;
 use crate::daemon::node::Node;
 use crate::daemon::resources::managed;
 use crate::io::interfaces;
-use crate::manager::joining::{self, JoinError, JoinToken, NewMember};
+use crate::manager::joining::{self, AdmissionError, JoinError, JoinToken, NewMember};
 use crate::manager::{AdminError, AdminReply, Manager, Progress};
 use crate::model::state::DiskState;
 
@@ -474,7 +474,7 @@ fn from_join_error(error: &JoinError, node: &Node, arguments: &str) -> RequestEr
         JoinError::Member { .. } => Some("cluster status".to_owned()),
         JoinError::NoAddress(_) => Some(format!("{arguments} --address IP")),
         // Only the text of a refusal reaches the joining node.
-        JoinError::Refused(why) if why.contains("create a token for that name") => {
+        JoinError::Refused(why) if why.ends_with(&AdmissionError::Taken(node.name().into()).to_string()) => {
             Some(format!("cluster token {}    (on a member, if this machine replaces that node)", node.name()))
         }
         JoinError::Refused(_) => {
