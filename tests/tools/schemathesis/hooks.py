@@ -16,6 +16,11 @@ def before_call(_context: object, case: schemathesis.Case, **_arguments: object)
         body["size"] = 1 << 23
     if isinstance(body.get("vip"), str):
         body["vip"] = "no-address"
+    if isinstance(body.get("address"), str):
+        body["address"] = "127.0.0.1"
+    # An attachment would create a block device on this machine.
+    if case.path.endswith("/attachment") and isinstance(body.get("node"), str | None) and "node" in body:
+        body["node"] = "absent"
     # A pool would otherwise name a volume group of this machine.
     if case.path == "/v1/pools" and isinstance(body.get("kind"), dict):
         for location in body["kind"].values():
