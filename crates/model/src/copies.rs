@@ -349,6 +349,8 @@ pub struct CopyReport {
     pub has_source: bool,
     /// True if the Primary has lost that copy, and cannot serve until it is promoted again.
     pub has_lost_source: bool,
+    /// True if the Primary has a copy, but has lost a disk of it and has not resynced it since.
+    pub is_own_copy_behind: bool,
     /// True if the reply gate is open, apart from the lease.
     pub is_gate_open: bool,
     /// True if bits remain that only a slot merge lets the Primary clear.

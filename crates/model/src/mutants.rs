@@ -280,6 +280,16 @@ pub enum Mutant {
     CutOffPrimaryKeepsRole = 238,
     /// A node offers to take over from a cut-off Primary without reaching any copy.
     HandOverWithoutReach = 239,
+    /// A Primary that has lost its disk replies while its copy is still in the in-sync set.
+    ReplyWithOwnCopyCounted = 280,
+    /// The copies do not mark a write for the Primary's own copy, which lacks it.
+    RetireIgnoresOwnCopy = 281,
+    /// The resync of the Primary's own copy leaves out the blocks that its disk has marked.
+    OwnResyncIgnoresDiskMarks = 282,
+    /// The resync of the Primary's own copy does not mark its blocks for the other copies.
+    OwnResyncMarksNothing = 283,
+    /// A holder whose copy has fallen behind is promoted with it again under the same grant.
+    PromoteCopyThatFellBehind = 284,
     /// A plan can demote the node that has a volume attached.
     AttachmentPinsNothing = 260,
     /// An attachment stays when another node gets the grant.

@@ -70,6 +70,8 @@ pub(in crate::replica) enum Pending {
     Repair(RunKey),
     /// A read for the verify or the repair of a multi-copy volume, with its id.
     LockedRead(VolumeIndex, u64),
+    /// A write for the resync of a multi-copy Primary's own copy, with the id of its read.
+    OwnResync(VolumeIndex, u64),
     /// Zeroes for the space by which a volume grows.
     AddedSpace(VolumeIndex),
     /// The read of old contents for a snapshot, for blocks `first..end`.

@@ -1,5 +1,5 @@
 //! Sets, clears and lists the out-of-sync bits of a volume. Without an attached disk there are none, except on the
-//! diskless Primary of a multi-copy resource.
+//! Primary of a multi-copy resource that reads another node's copy. Its slots in memory take the place of those on any disk.
 
 use std::ops::Range;
 
@@ -17,8 +17,8 @@ pub(in crate::replica) fn find_slot<'a>(
     node: NodeId,
 ) -> Option<(&'a Bitmap, usize)> {
     match (disk, memory) {
-        (Some(disk), _) => Some((&disk.bitmap, disk.try_slot(node.index())?)),
-        (None, Some(marks)) => Some((&marks.bitmap, marks.slot_map.get(node.index())?)),
+        (Some(disk), None) => Some((&disk.bitmap, disk.try_slot(node.index())?)),
+        (_, Some(marks)) => Some((&marks.bitmap, marks.slot_map.get(node.index())?)),
         (None, None) => None,
     }
 }
@@ -44,8 +44,8 @@ impl LocalDisk<'_> {
     /// The bitmap that has a slot for `node`, and that slot.
     pub(in crate::replica) fn slot_mut(&mut self, node: NodeId) -> Option<(&mut Bitmap, usize)> {
         match (self.attached.as_mut(), self.memory_marks.as_mut()) {
-            (Some(disk), _) => disk.try_slot(node.index()).map(|slot| (&mut disk.bitmap, slot)),
-            (None, Some(marks)) => marks.slot_map.get(node.index()).map(|slot| (&mut marks.bitmap, slot)),
+            (Some(disk), None) => disk.try_slot(node.index()).map(|slot| (&mut disk.bitmap, slot)),
+            (_, Some(marks)) => marks.slot_map.get(node.index()).map(|slot| (&mut marks.bitmap, slot)),
             (None, None) => None,
         }
     }

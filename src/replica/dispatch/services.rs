@@ -113,6 +113,7 @@ impl Resource {
             Pending::Comparison(key) => self.on_comparison_read(key, result),
             Pending::Repair(key) => self.on_repair_io(key, result),
             Pending::LockedRead(volume, id) => self.on_locked_local_read(volume, id, result),
+            Pending::OwnResync(volume, id) => self.on_run_written(volume, id, done),
             Pending::AddedSpace(volume) => self.on_added_space_zeroed(volume, done),
             Pending::SnapshotRead { volume, number, first, end } => {
                 self.run_snapshots(volume, |snapshots, context| {
@@ -141,6 +142,7 @@ impl Resource {
             | Pending::EpochFlush(volume, _)
             | Pending::Abandoned(volume)
             | Pending::LockedRead(volume, _)
+            | Pending::OwnResync(volume, _)
             | Pending::AddedSpace(volume)
             | Pending::TargetChecksum(volume, ..)
             | Pending::TargetFlush(volume, ..)

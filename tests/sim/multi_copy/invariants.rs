@@ -15,6 +15,9 @@ use crate::activity_log::may_be_logged_ahead;
 use crate::contents::{BLOCK, SECTOR};
 use crate::disk::Span;
 
+pub(super) const LEFT_DISKS: &str = "Primaries that continue without their disk";
+pub(super) const RESYNCED_DISKS: &str = "Primaries that resync their own copy";
+
 /// The faults that a host has had, and for which its copy may fall short of an invariant.
 #[derive(Debug, Default)]
 pub(super) struct Excuses {
@@ -82,6 +85,11 @@ impl Simulation {
         if is_holder && report.has_source {
             if before.primary_epoch.is_none() || !before.has_source {
                 self.on_first_source(host);
+            }
+            match (before.is_own_copy_behind, report.is_own_copy_behind) {
+                (false, true) => self.count(LEFT_DISKS),
+                (true, false) => self.count(RESYNCED_DISKS),
+                _ => {}
             }
             for (node, peer) in &report.peers {
                 let was = before.peers.get(node).map(|peer| peer.state);
@@ -215,6 +223,7 @@ impl Simulation {
         let [ours, theirs] = pair.map(|host| &self.hosts[host].storage.stamps[volume]);
         let is_serving = |replica: &Replica, other: HostId| {
             replica.report.is_gate_open
+                && !replica.report.is_own_copy_behind
                 && replica.report.primary_epoch == Some(self.log.record().epoch)
                 && self.log.members.contains(&other)
         };

@@ -425,7 +425,8 @@ impl Simulation {
         for volume in 0..self.profile.volumes {
             let state = &mut self.hosts[host];
             let Some(replica) = state.replica.as_mut().filter(|it| !it.holds[volume]) else { continue };
-            let is_bare = replica.disk(volume) == DiskState::Diskless && replica.resource.role() != Role::Primary;
+            let is_bare = replica.disk(volume) == DiskState::Diskless
+                && (replica.resource.role() != Role::Primary || replica.report.is_own_copy_behind);
             // The engine tests the speed of a disk before it attaches it again.
             let is_fast = self.now >= state.storage.slow_until;
             if is_bare && is_fast && state.definition.has_copy(NAMES[host]) && state.storage.is_available(volume) {

@@ -48,7 +48,10 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
     let mut operation = new_operation(edit, OperationKind::Grow, size);
     for (node, copy) in &volume.copies {
         // Only the operator can extend an adopted disk.
-        if edit.has_safety_level() && copy.disk.pool.is_some() && is_unavailable(edit, name, &volume, node) {
+        let may_wait = edit.has_safety_level() && copy.disk.pool.is_some();
+        // A copy that is left out must stop, which would cost a Primary without its disk the role.
+        let is_serving = holder(edit.state, name) == Some(node) && has_lost_disk(edit.state, name, node);
+        if may_wait && !is_serving && is_unavailable(edit, name, &volume, node) {
             continue;
         }
         check_copy_is_online(edit, name, node)?;

@@ -180,7 +180,8 @@ impl CopyTracker {
         if let Some(node) = self.abandon_join(primary) {
             return Some(primary.drop_copy(&node));
         }
-        let leaving = primary.unusable_member().or_else(|| primary.failed_member(&failed));
+        let leaving =
+            primary.own_copy_to_drop().or_else(|| primary.unusable_member()).or_else(|| primary.failed_member(&failed));
         if let Some(node) = leaving.or_else(|| primary.unwanted_member()) {
             return Some(primary.drop_copy(node));
         }
@@ -263,9 +264,12 @@ impl<'a> Primary<'a> {
         self.report.peers.get(node).map_or(CopyState::Disconnected, |peer| peer.state)
     }
 
-    /// True for the holder, and for a synchronized copy. An offline node is not, whatever the last report says.
+    /// True for a synchronized copy, which may be the holder's. An offline node is not, whatever the last report says.
     fn is_synchronized(&self, node: &str) -> bool {
-        node == self.input.node || self.state_of(node) == CopyState::Synchronized && is_online(self.input.state, node)
+        if node == self.input.node {
+            return !self.report.is_own_copy_behind;
+        }
+        self.state_of(node) == CopyState::Synchronized && is_online(self.input.state, node)
     }
 
     /// True if the copy belongs in the in-sync set: it stays, and is in the holder's site or the site that should serve.
@@ -280,6 +284,12 @@ impl<'a> Primary<'a> {
             && self.other_members().any(|node| is_online(self.input.state, node))
     }
 
+    /// The holder, if it continues without its copy and another member can take that copy's place.
+    fn own_copy_to_drop(&self) -> Option<&'a str> {
+        let is_due = self.report.is_own_copy_behind && self.record.counted.contains_key(self.input.node);
+        (is_due && self.other_members().any(|node| self.is_synchronized(node))).then_some(self.input.node)
+    }
+
     /// A member whose disk has failed or is blank. It is no copy any more, so the minimum does not protect it.
     fn unusable_member(&self) -> Option<&'a str> {
         self.other_members().find(|node| self.state_of(node) == CopyState::Unusable && self.record.counted.len() > 1)
@@ -292,7 +302,8 @@ impl<'a> Primary<'a> {
         // When all links fail, their timeouts end one after the other.
         let away =
             self.other_members().filter(|node| failed.contains(node) || self.state_of(node) == CopyState::Disconnected);
-        failed.first().copied().filter(|_| self.record.counted.len() - away.count() >= minimum)
+        let own = usize::from(self.record.counted.contains_key(self.input.node) && !self.report.is_own_copy_behind);
+        failed.first().copied().filter(|_| own + self.other_members().count() - away.count() >= minimum)
     }
 
     /// A member that is leaving or in another site, once the copies that stay reach the minimum without it.
@@ -305,24 +316,27 @@ impl<'a> Primary<'a> {
 
     /// The incarnation with which a wanted, synchronized copy can be counted. The log must know it, or `Count` is refused.
     fn joinable_incarnation(&self, node: &str) -> Option<Incarnation> {
-        let incarnation = self.report.peers.get(node)?.incarnation?;
+        let incarnation =
+            if node == self.input.node { self.input.incarnation } else { self.report.peers.get(node)?.incarnation? };
         let is_latest = self.input.state.start_of(node) == Some(incarnation);
         (is_latest && self.is_synchronized(node) && self.is_wanted(node)).then_some(incarnation)
     }
 
     /// A copy that can be counted, and is outside the in-sync set, has restarted, or was found unfit.
     fn next_joiner(&self) -> Option<Grantee> {
-        self.report.peers.keys().find_map(|node| {
+        let own = Some(self.input.node).filter(|own| !self.record.counted.contains_key(*own));
+        self.report.peers.keys().map(String::as_str).chain(own).find_map(|node| {
             let incarnation = self.joinable_incarnation(node)?;
             let is_new = self.record.counted.get(node) != Some(&incarnation) || self.record.unfit.contains_key(node);
-            is_new.then(|| Grantee { node: node.clone(), incarnation })
+            is_new.then(|| Grantee { node: node.to_owned(), incarnation })
         })
     }
 
     /// Proposes `Count` once the replica requires the copy, and the copy has confirmed every earlier write.
     fn count_if_confirmed(&self, joining: &mut Joining) -> Option<TrackerAction> {
         let is_required = joining.view_number.is_some_and(|number| self.report.view_number >= number);
-        let is_confirmed = self.report.peers.get(&joining.replica.node).is_some_and(|peer| peer.is_confirmed);
+        let is_confirmed = joining.replica.node == self.input.node
+            || self.report.peers.get(&joining.replica.node).is_some_and(|peer| peer.is_confirmed);
         let may_count = is_required && is_confirmed || Mutant::JoiningCopyNotRequired.active();
         joining.is_proposed |= may_count;
         may_count.then(|| self.grant_entry(GrantEntry::Count { claim: self.claim, replica: joining.replica.clone() }))

@@ -127,7 +127,8 @@ impl HandOver {
 /// True if the Primary's site has the minimum of online copies, but the Primary is not connected to so many.
 fn lacks_links(input: &TrackerInput<'_>, report: &CopyReport, record: &Record, copies: &CopyRecord) -> bool {
     let site = copies.serving_site(record);
-    let online = || copies.set.copies().filter(|(node, host)| host.site == site && is_online(input.state, node));
+    let is_usable = |node: &str| is_online(input.state, node) && !(node == input.node && report.is_own_copy_behind);
+    let online = || copies.set.copies().filter(|(node, host)| host.site == site && is_usable(node));
     let is_connected =
         |node: &str| node == input.node || report.peers.get(node).is_some_and(|it| it.state != CopyState::Disconnected);
     let minimum = copies.minimum(site);

@@ -45,7 +45,7 @@ pub(super) fn initial_sectors(cx: &Context<'_>, superblock: &Superblock, most: u
 
 /// The device size already visible to applications or the peer, if any. An attach must not change it.
 fn exposed_sectors(cx: &Context<'_>) -> Option<u64> {
-    if cx.facts.takes_size_from_primary {
+    if cx.facts.takes_size_from_primary && cx.facts.role != Role::Primary {
         // A copy takes the volume's size when its session begins.
         return None;
     }

@@ -38,7 +38,7 @@ impl MultiCopyState {
         if self.is_alone() {
             true
         } else if role == Role::Primary {
-            self.source_node().is_some() && self.unsynchronized_copies().is_empty()
+            self.source_node().is_some() && self.unsynchronized_copies().is_empty() && !self.own_copy.is_behind()
         } else if self.members.is_diskless {
             self.peers.iter().any(|peer| peer.is_primary)
         } else {
@@ -169,10 +169,11 @@ impl Resource {
         self.fail_multi_copy_promotion(Refusal::state(StateRefusal::InTransientState, "the promotion was cancelled"));
     }
 
-    /// Attaches a disk, unless this node is Primary: its source is fixed for the period.
+    /// Attaches a disk. A Primary takes one only if it can resync it.
     fn attach_copy(&mut self, id: CommandId, volume: VolumeIndex, facts: DeviceFacts) {
         let is_primary = self.role == Role::Primary || self.rules.copies().is_storing_promotion();
-        if !is_primary || self.volumes[volume].disk_state != DiskState::Diskless {
+        let can_resync = self.rules.copies().own_copy.is_behind() && self.rules.source_peer().is_some();
+        if !is_primary || can_resync || self.volumes[volume].disk_state != DiskState::Diskless {
             return self.begin_attach(id, volume, facts);
         }
         self.out.actions.push(Action::ReleaseDisk { volume: volume.0 });

@@ -210,6 +210,7 @@ impl Resource {
     pub(super) fn is_quiet(&self, volume: VolumeIndex, current: Option<PeerIndex>) -> bool {
         self.peers.indices().all(|peer| Some(peer) == current || self.receiver.is_drained(&self.peers[peer], peer))
             && !self.resync.may_write(volume)
+            && self.rules.copies().own_copy.is_quiet()
             && !self.rules.copies().volumes[volume].growth.is_size_changing(&self.volumes[volume])
     }
 

@@ -53,8 +53,12 @@ impl Resource {
         let state = match (flags.contains(DeviceFlags::CONSISTENT), flags.contains(DeviceFlags::WAS_UP_TO_DATE)) {
             (false, _) => DiskState::Inconsistent,
             (true, false) => DiskState::Outdated,
+            (true, true) if self.role == Role::Primary => DiskState::Outdated,
             (true, true) => DiskState::Consistent,
         };
+        if let Err(refusal) = self.rules.copies().check_returning_disk(&self.volumes[volume]) {
+            return self.run_backing(volume, |backing, cx| backing.fail_attach(cx, command, refusal));
+        }
         self.volumes[volume].backing.accept_disk(self.out.now, state);
         if let Err(SizeConflict::Refused(refusal)) =
             self.with_backing(volume, |backing, cx| backing.fit_attached_size(cx, true))
@@ -89,7 +93,16 @@ impl Resource {
             self.close_session(session.peer(), reason);
         }
         self.cancel_stored_promotion(reason);
-        self.lose_source(reason);
+        let ranges = |volume| self.rules.copies().pending_ranges(&self.requests, volume).map(move |it| (volume, it));
+        let pending: Vec<_> = self.volumes.indices().flat_map(ranges).collect();
+        if !self.with_copies(|copies, cx| copies.leave_own_copy(cx, &pending)) {
+            return self.lose_source(reason);
+        }
+        for other in self.volumes.indices() {
+            self.assign_disk_state(other, self.volumes[other].disk_state.min(DiskState::Outdated));
+        }
+        // A resync outlives neither its source nor a local disk.
+        self.close_sessions(reason, |copies, peer| !copies.is_synchronized(peer));
     }
 
     /// Drops the disk after a failed operation, whatever `on-io-error` says. A failed read keeps the only good copy.

@@ -39,7 +39,7 @@ impl MultiCopyState {
         }
     }
 
-    fn set_source(&mut self, out: &mut Output, source: Source) {
+    pub(super) fn set_source(&mut self, out: &mut Output, source: Source) {
         if let Some(period) = &mut self.period {
             period.source = source;
         }
@@ -95,7 +95,7 @@ impl MultiCopyState {
         }
     }
 
-    fn read_from(&mut self, out: &mut Output, peer: PeerIndex) {
+    pub(super) fn read_from(&mut self, out: &mut Output, peer: PeerIndex) {
         self.set_source(out, Source::Peer(peer));
         self.volumes.iter_mut().for_each(|volume| volume.comparisons.on_source_changed());
         out.log(LogLevel::Info, format!("this node reads the copy on {}", self.peers[peer].name));

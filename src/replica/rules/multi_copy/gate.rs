@@ -17,10 +17,13 @@ use crate::replica::node_set::NodeSet;
 use crate::replica::request::Local;
 
 impl MultiCopyState {
-    /// The required copies on other nodes that are not synchronized.
+    /// The required copies that are not synchronized.
     pub(super) fn awaited_copies(&self) -> NodeSet {
         let enough = if Mutant::ReplyBeforeCatchUp.active() { Stage::Resyncing } else { Stage::Synchronized };
-        let awaited = self.members.required.without(self.node_id) - self.copies_at(enough);
+        let mut awaited = self.members.required - self.copies_at(enough);
+        if !self.own_copy.is_behind() || Mutant::ReplyWithOwnCopyCounted.active() {
+            awaited.remove(self.node_id);
+        }
         if Mutant::ReplyWithoutDrop.active() { awaited & self.copies_at(Stage::Offered) } else { awaited }
     }
 

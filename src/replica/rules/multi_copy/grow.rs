@@ -173,6 +173,7 @@ impl MultiCopyState {
     }
 
     fn check_grow(&self, local: &Volume, volume: VolumeIndex) -> Result<(), Refusal> {
+        self.require_own_copy()?;
         if self.volumes[volume].growth.is_resize_running() || self.volumes[volume].growth.is_size_changing(local) {
             return Err(Refusal::state(StateRefusal::InTransientState, "another resize is in progress; try again"));
         }

@@ -4,7 +4,7 @@ use super::copy::CopyStage;
 use super::primary::Stage;
 use super::state::MultiCopyState;
 use crate::model::ids::NodeId;
-use crate::model::state::Role;
+use crate::model::state::{DiskState, Role};
 use crate::model::units::{BlockIndex, SectorRange};
 use crate::replica::Resource;
 use crate::replica::index::VolumeIndex;
@@ -15,7 +15,11 @@ use crate::replica::request::state::RequestState;
 use crate::replica::volume::Volumes;
 
 impl MultiCopyState {
-    fn pending_ranges(&self, requests: &RequestState, volume: VolumeIndex) -> impl Iterator<Item = SectorRange> {
+    pub(super) fn pending_ranges(
+        &self,
+        requests: &RequestState,
+        volume: VolumeIndex,
+    ) -> impl Iterator<Item = SectorRange> {
         let state = &self.volumes[volume];
         state.writes.keys().map(|write| requests.writes[write].range).chain(state.received.ranges())
     }
@@ -34,6 +38,10 @@ impl MultiCopyState {
             assert!(is_accepted || !self.has_received_writes(volume), "received writes end with their session");
             assert!(state.received.are_pinned(), "a received write pins its extents until it is retired");
             assert!(is_primary || state.writes.keys().len() == 0, "only a Primary has submitted writes");
+            assert!(
+                !self.own_copy.is_behind() || volumes[volume].disk_state < DiskState::Consistent,
+                "a copy that is behind is not read"
+            );
             for peer in self.peers.indices() {
                 let Some(session) = self.session(volume, peer) else { continue };
                 assert!(is_primary && peers[peer].is_linked(), "a Primary's session needs its link");

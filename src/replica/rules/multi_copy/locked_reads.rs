@@ -1,4 +1,4 @@
-//! The reads of a verify and of a repair. Each locks its range first, so that it has a fixed place among the writes.
+//! The reads of a verify, a repair and the resync of the Primary's copy. Each locks its range first, so that it has a fixed place among the writes.
 //!
 //! Invariant: a read is not removed while the disk, a peer or the ready queue has its id. One whose verify or repair has
 //! ended runs on, and its result is dropped.
@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::remote_reads::Reader;
 use crate::model::ids::SocketId;
 use crate::model::units::{BlockIndex, SectorRange};
 use crate::replica::Resource;
@@ -38,6 +39,8 @@ pub(super) struct LockedRead {
 pub(super) enum Purpose {
     /// The Primary compares the range.
     Compare,
+    /// The Primary reads its source, and then writes its own disk under the same lock.
+    OwnResync,
     /// A copy replies to the `DigestRequest` with this id, which arrived on this data socket.
     Serve { peer: PeerIndex, socket: SocketId, request: u64 },
     /// The Primary reads the majority's data, and then writes it under the same lock.
@@ -77,6 +80,10 @@ impl Resource {
         let read = self.rules.copies().locked_reads.reads[&id];
         match read.purpose {
             Purpose::Compare => self.request_digests(id, read),
+            Purpose::OwnResync => match self.rules.source_peer() {
+                Some(source) => self.read_from_copy(read.volume, source, read.range, Reader::Repair(id)),
+                None => self.end_locked_read(id, None),
+            },
             Purpose::Serve { .. } => self.read_locked_range(id, read),
             Purpose::Repair => self.read_for_repair(id, read),
         }
@@ -84,7 +91,7 @@ impl Resource {
 
     /// Reads the range from the local disk, or ends the read if there is none.
     pub(super) fn read_locked_range(&mut self, id: u64, LockedRead { volume, range, .. }: LockedRead) {
-        if !self.volumes[volume].has_disk() {
+        if !self.volumes[volume].has_disk() || self.rules.copies().own_copy.is_behind() {
             return self.end_locked_read(id, None);
         }
         let mut disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
@@ -108,6 +115,7 @@ impl Resource {
         let read = self.rules.copies_mut().locked_reads.reads.remove(&id).expect("a locked read ends once");
         match read.purpose {
             Purpose::Repair => return self.on_repair_data(id, read, data),
+            Purpose::OwnResync => return self.with_copies(|copies, cx| copies.on_run_read(cx, id, read, data)),
             Purpose::Compare => self.rules.copies_mut().on_own_blocks_read(
                 &mut self.out,
                 &self.volumes[read.volume],

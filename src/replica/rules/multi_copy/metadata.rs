@@ -82,14 +82,15 @@ impl Volume {
             .map(|disk| disk.superblock.generations.current.with_primary_flag(false))
     }
 
-    /// Gives each of `copies` on another node a slot.
+    /// Gives each of `copies` a slot. The local copy gets one only in memory.
     pub(super) fn assign_slots(&mut self, out: &mut Output, settings: &Settings, copies: NodeSet) {
         let others = copies.without(settings.node_id);
         if let Some(disk) = self.usable_disk() {
             disk.assign_slots(others);
             out.needs_another_pass = true;
-        } else if let Some(marks) = &mut self.memory_marks {
-            marks.assign_slots(others);
+        }
+        if let Some(marks) = &mut self.memory_marks {
+            marks.assign_slots(copies);
         }
     }
 
@@ -153,7 +154,10 @@ impl Resource {
     pub(super) fn store_current_generation(&mut self, volume: VolumeIndex) {
         let current = self.rules.copies().current_generation(&self.volumes[volume]);
         let is_behind = !current.is_none() && self.volumes[volume].own_generation().is_some_and(|own| own != current);
-        if is_behind && !self.rules.copies().volumes[volume].commits.is_committing() {
+        if is_behind
+            && self.rules.copies().has_local_source()
+            && !self.rules.copies().volumes[volume].commits.is_committing()
+        {
             self.commit_metadata(volume, Change { generation: Some(current.with_primary_flag(true)), disk: None });
         }
     }

@@ -20,6 +20,7 @@
 //! | `primary::clear_bits` | Clearing the bits that the copies keep for each other |
 //! | `role`, `commands`, `disk`, `metadata` | Promotion, admin commands, the local disk, and the order of metadata writes |
 //! | `diskless`, `remote_reads` | A Primary that reads another node's copy |
+//! | `own_copy` | A Primary that has lost its disk, and the resync of that disk |
 //! | `grow`, `verify`, `findings`, `verify::repair`, `locked_reads` | Resize, verify and repair |
 //! | `states`, `report`, `status`, `lag`, `inspect` | What DRBD's states, the manager, operators and the simulator see |
 //!
@@ -45,6 +46,7 @@ mod locked_reads;
 mod members;
 mod messages;
 mod metadata;
+mod own_copy;
 mod peers;
 mod primary;
 mod reach;
@@ -183,6 +185,7 @@ impl Resource {
         }
         if self.rules.copies().period.is_some() {
             self.with_copies(|copies, cx| copies.choose_source(cx));
+            self.settle_own_copy();
             self.settle_primary_sessions();
             for volume in self.volumes.indices() {
                 self.settle_grow(volume);

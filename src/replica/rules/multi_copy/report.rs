@@ -43,6 +43,9 @@ impl MultiCopyState {
                 || self.source_candidates().any(|peer| self.has_current_disks(volumes, peer));
             return if has_source { DiskFitness::Usable } else { DiskFitness::Missing };
         }
+        if self.is_holder() && self.view.as_ref().is_some_and(|view| self.own_copy.is_behind_in(view.epoch)) {
+            return if self.source_peer().is_some() { DiskFitness::Usable } else { DiskFitness::Missing };
+        }
         // The operator has forced the disk of the first promotion. One that is attached later under that grant may be blank.
         let is_first = |view: &GrantView| view.is_forced && self.last_epoch != Some(view.epoch);
         let is_forced = self.is_holder() && self.view.as_ref().is_some_and(is_first);
@@ -122,6 +125,7 @@ impl Resource {
         report.primary_epoch = Some(period.epoch);
         report.has_source = copies.source_node().is_some();
         report.has_lost_source = period.source == Source::Lost;
+        report.is_own_copy_behind = copies.own_copy.is_behind();
         report.is_gate_open = copies.is_gate_open(&self.lease);
         report.needs_slot_merge = copies.needs_slot_merge();
         for (name, _) in view.set.copies().filter(|(name, _)| *name != self.settings.node_name) {

@@ -9,6 +9,7 @@ use super::lag::OwnLag;
 use super::locked_reads::LockedReads;
 use super::members::Members;
 use super::metadata::Commits;
+use super::own_copy::OwnCopy;
 use super::primary::{Comparisons, PrimarySession, Retry};
 use super::received::ReceivedWrites;
 use super::remote_reads::RemoteReads;
@@ -43,6 +44,7 @@ pub(in crate::replica) struct MultiCopyState {
     pub(super) period: Option<Period>,
     /// The epoch of the last period that has ended.
     pub(super) last_epoch: Option<u64>,
+    pub(super) own_copy: OwnCopy,
     pub(super) volumes: IndexVec<VolumeIndex, CopyVolume>,
     pub(super) peers: IndexVec<PeerIndex, CopyPeer>,
     pub(super) remote_reads: RemoteReads,
@@ -67,6 +69,7 @@ impl MultiCopyState {
             promotion: None,
             period: None,
             last_epoch: None,
+            own_copy: OwnCopy::default(),
             volumes: settings.volumes.iter().map(|_| CopyVolume::default()).collect(),
             peers: settings.peers.iter().map(|peer| CopyPeer::new(peer, settings.volumes.len())).collect(),
             remote_reads: RemoteReads::default(),

@@ -72,6 +72,8 @@ impl MultiCopyState {
         let has_session = self.volumes.indices().any(|volume| self.copy_stage(volume).is_some());
         match self.disk_fitness(volumes) {
             DiskFitness::Missing => Some(Obstacle::NoDisk.text()),
+            _ if self.own_copy.is_resyncing() => Some(RESYNCING),
+            _ if self.own_copy.is_behind() => Some(Obstacle::NoDisk.text()),
             _ if has_session => (self.is_own_copy_synchronized() == Some(false)).then_some(RESYNCING),
             DiskFitness::Foreign => Some(Obstacle::Foreign.text()),
             DiskFitness::NeedsFullResync => Some(Obstacle::Incomplete.text()),

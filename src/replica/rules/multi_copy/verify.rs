@@ -120,7 +120,7 @@ impl MultiCopyState {
         self.require_serving_primary()?;
         let (name, members, blocks) = (&self.name, self.members, local.blocks());
         let end = stop.map_or(blocks, |stop| stop.div_ceil(BLOCK_SECTORS).min(blocks));
-        let own = members.copies & NodeSet::of(self.node_id);
+        let own = if self.has_local_source() { NodeSet::of(self.node_id) } else { NodeSet::EMPTY };
         let compared =
             own | self.copies_at(Stage::Synchronized).iter().filter(|node| members.is_awaited(*node)).collect();
         let verify = &mut self.volumes[volume].verify;

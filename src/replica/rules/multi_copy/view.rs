@@ -86,7 +86,9 @@ impl Resource {
         let (Some(view), Some(period)) = (&copies.view, &mut copies.period) else {
             return;
         };
-        let is_unbroken = is_holder && view.epoch.saturating_sub(period.epoch) <= 1;
+        // A forced grant makes the local copy the only current one, even if it is behind.
+        let is_unbroken =
+            is_holder && view.epoch.saturating_sub(period.epoch) <= u64::from(!copies.own_copy.is_behind());
         if is_holder {
             period.epoch = view.epoch;
         }

@@ -66,6 +66,11 @@ impl PendingWrites {
         self.queue.iter().copied()
     }
 
+    /// The writes that have their extents, and are not submitted yet.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = WriteKey> {
+        self.waiting.iter().copied()
+    }
+
     fn has_room_for(&self, range: SectorRange) -> bool {
         let added = extents_of(range).filter(|extent| !self.extents.contains_key(extent)).count();
         self.extents_max.is_none_or(|most| self.extents.len() + added <= most)
@@ -147,8 +152,10 @@ impl MultiCopyState {
         let members = &self.members;
         let copies = if Mutant::RetireIgnoresUncountedCopy.active() {
             members.others & members.required
-        } else {
+        } else if write.local == Local::Done || Mutant::RetireIgnoresOwnCopy.active() {
             members.others
+        } else {
+            members.copies
         };
         Some(copies - written.collect())
     }
@@ -222,7 +229,10 @@ impl Resource {
         if !lacking.is_empty() {
             self.local_disk(volume).mark_for(lacking, range);
         }
-        if self.volumes[volume].has_disk() {
+        if self.rules.copies().own_copy.is_behind() {
+            self.with_copies(|copies, cx| copies.mark_for_own_copy(cx, volume, range));
+        }
+        if self.volumes[volume].has_disk() && self.rules.copies().own_copy.takes_writes() {
             self.submit_to_disk(write, volume, range);
         } else {
             self.requests.writes[write].local = Local::Absent;

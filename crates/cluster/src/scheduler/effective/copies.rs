@@ -168,11 +168,13 @@ impl<'a> Volume<'a> {
         if host.is_diskless && (!self.is_fit(node) || sources().next().is_none()) {
             return Verdict::never(Some(NO_SOURCE_NOTE));
         }
-        if !host.is_diskless && !self.record.counted.contains_key(node) {
+        let is_holder = self.state.start_of(node).is_some_and(|latest| self.record.is_held_by(node, latest));
+        // A holder that has lost its disk continues on another copy, and releases the grant itself if it cannot.
+        if !host.is_diskless && !is_holder && !self.record.counted.contains_key(node) {
             let is_asynchronous = host.site != set.site && host.site != self.copies.serving_site(self.record);
             return Verdict::never(is_asynchronous.then_some(ASYNCHRONOUS_NOTE));
         }
-        let is_holder = self.state.start_of(node).is_some_and(|latest| self.record.is_held_by(node, latest));
+
         if !self.is_fit(node) || !is_holder && self.has_attribute(node, VETO_ATTRIBUTE) {
             return Verdict::never(None);
         }

@@ -34,7 +34,7 @@ impl MultiCopyState {
         self.view.as_ref().is_some_and(|view| view.may_clear_uncompared)
     }
 
-    fn has_local_source(&self) -> bool {
+    pub(in crate::replica) fn has_local_source(&self) -> bool {
         self.period.as_ref().is_some_and(|period| period.source == Source::Local)
     }
 
