@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::member::Incarnation;
 use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::state::View;
@@ -22,10 +23,13 @@ pub struct ResumeRecord {
     pub promotion: u64,
     /// Under the cluster manager, the epoch of the latest grant and its tenure.
     pub grant: Option<(u64, u64)>,
-    /// Whether the local disks have every acknowledged write, and the peer is not Primary too.
+    /// Whether the local disks, or the `sources`, have every acknowledged write, and the peer is not Primary too.
     pub is_complete: bool,
     /// By volume number, the current generation. It follows its predecessors while they may still be on the disk.
     pub generations: BTreeMap<u16, Vec<u64>>,
+    /// On a diskless Primary, the daemons whose copies have every acknowledged write.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sources: Vec<Incarnation>,
 }
 
 /// Why a promotion does not continue in a restarted daemon.

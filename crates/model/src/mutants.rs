@@ -290,6 +290,8 @@ pub enum Mutant {
     OwnResyncMarksNothing = 283,
     /// A holder whose copy has fallen behind is promoted with it again under the same grant.
     PromoteCopyThatFellBehind = 284,
+    /// A diskless Primary continues its promotion from a copy that has restarted.
+    ResumeFromRestartedCopy = 285,
     /// A plan can demote the node that has a volume attached.
     AttachmentPinsNothing = 260,
     /// An attachment stays when another node gets the grant.

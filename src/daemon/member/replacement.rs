@@ -126,12 +126,6 @@ async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
     check_devices_outlive_daemon(node.run_dir()).map_err(|why| refusal(why, None))?;
     for running in running_resources(node) {
         let name = running.name();
-        let status = async { running.status().await.is_ok_and(|status| status.role == Role::Primary) };
-        if running.is_multi_copy() && tokio::time::timeout(STEP_TIMEOUT, status).await.unwrap_or(false) {
-            let why =
-                format!("this node is Primary of {name}, which has more than two hosts or a quorum; move it first");
-            return Err(refusal(why, Some(format!("resource move {name} NODE --promoted"))));
-        }
         let checked = tokio::time::timeout(STEP_TIMEOUT, check_resource(node, &running)).await;
         let result = checked.unwrap_or(Err(Obstacle::Unresponsive));
         result.map_err(|why| refusal(format!("{name} could not continue: {why}"), Some(format!("why {name}"))))?;
@@ -204,7 +198,8 @@ async fn check_resource(node: &Node, running: &RunningResource) -> Result<(), Ob
     if node.has_grants(name) == Some(false) && status.role == Role::Primary {
         return Err(Obstacle::KernelPeer);
     }
-    if node.has_grants(name) == Some(true) && status.role == Role::Primary && status.peers.is_empty() {
+    let lacks_peer = status.peers.is_empty() && !running.is_multi_copy();
+    if node.has_grants(name) == Some(true) && status.role == Role::Primary && lacks_peer {
         return Err(Obstacle::NoPeer);
     }
     let configuration = node.predecessors.configuration_of(name);

@@ -3,12 +3,14 @@
 use super::Rules;
 use super::multi_copy::states::CATCH_UP_RATE;
 use crate::model::ids::NodeId;
+use crate::model::member::Incarnation;
 use crate::model::state::Role;
 use crate::model::time::Instant;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::lease::state::LeaseState;
 use crate::replica::output::Output;
-use crate::replica::peer::Peer;
+use crate::replica::peer::{Peer, Peers};
+use crate::replica::resume::ResumeRecord;
 use crate::replica::settings::ResyncSettings;
 use crate::replica::volume::Volume;
 use crate::wire::framing::Features;
@@ -263,5 +265,41 @@ impl Rules {
         local: &Volume,
     ) -> ResyncSettings {
         if self.is_catch_up(volume, peer) { CATCH_UP_RATE } else { local.settings.resync }
+    }
+}
+
+/// Continuing a promotion in the next daemon.
+impl Rules {
+    /// The epoch of the grant that this process holds, if any, and the epoch of the latest grant in the log.
+    #[inline]
+    pub(in crate::replica) fn grant_epochs(&self, lease: &LeaseState) -> Option<(Option<u64>, u64)> {
+        match self {
+            Self::Pair(_) => lease.grant_epochs(),
+            Self::MultiCopy(copies) => copies.grant_epochs(),
+        }
+    }
+
+    /// Whether the next daemon would find every acknowledged write. `None` if the state of the local disks decides that.
+    #[inline]
+    pub(in crate::replica) fn has_resumable_source(&self, peers: &Peers) -> Option<bool> {
+        match self {
+            Self::Pair(_) => None,
+            Self::MultiCopy(copies) => Some(copies.has_resumable_source(peers)),
+        }
+    }
+
+    /// The new value for [`ResumeRecord::sources`], if it differs from `known`.
+    #[inline]
+    pub(in crate::replica) fn changed_sources(&self, peers: &Peers, known: &[Incarnation]) -> Option<Vec<Incarnation>> {
+        let Self::MultiCopy(copies) = self else { return None };
+        copies.resume_sources(peers).ne(known.iter().copied()).then(|| copies.resume_sources(peers).collect())
+    }
+
+    /// Limits the first source of a diskless Primary to those of the previous daemon.
+    pub(in crate::replica) fn inherit_sources(&mut self, record: &ResumeRecord) {
+        match self {
+            Self::Pair(_) => {}
+            Self::MultiCopy(copies) => copies.inherit_sources(record),
+        }
     }
 }

@@ -88,6 +88,11 @@ impl ResumeState {
         earlier(earlier(Some(waiting.deadline), waiting.retry_at), connect_timeout)
     }
 
+    /// True if the record is that of a diskless Primary.
+    fn is_diskless(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| !record.sources.is_empty())
+    }
+
     fn set_record(&mut self, record: Option<ResumeRecord>) {
         self.has_changed |= self.record != record;
         self.record = record;
@@ -99,6 +104,7 @@ impl Resource {
     /// Makes a new resource continue the promotion of the previous daemon, if it can prove by `deadline` that this is safe. Call it
     /// before the first event.
     pub fn resume_promotion(&mut self, record: ResumeRecord, deadline: Instant) {
+        self.rules.inherit_sources(&record);
         let unset = vec![false; self.volumes.len()];
         let waiting = Waiting {
             deadline,
@@ -182,8 +188,10 @@ impl Resource {
         let is_closing =
             matches!(self.commands.resume.stage, Stage::Closing) || self.going_down && self.commands.demoted.is_empty();
         self.commands.resume.stage = if is_closing { Stage::Closing } else { Stage::Demoted };
+        let needs_no_disk = is_closing || self.commands.resume.is_diskless();
         let is_intact = |volume: VolumeIndex| {
-            (is_closing || self.volumes[volume].disk_state == DiskState::UpToDate) && self.check_views(volume).is_ok()
+            (needs_no_disk || self.volumes[volume].disk_state == DiskState::UpToDate)
+                && self.check_views(volume).is_ok()
         };
         if self.role == Role::Primary || !self.volumes.indices().all(is_intact) {
             self.commands.resume.set_record(None);
@@ -213,8 +221,11 @@ impl Resource {
         let is_managed = self.lease.gate().is_managed();
         let is_unknown = !is_managed
             && (self.commands.may_peer_still_connect(self.out.now, &self.peers) || !self.are_peers_accounted_for());
-        let is_proven =
-            self.volumes.are_disks_up_to_date() && !is_unknown && (!is_managed || self.lease.held_grant().is_some());
+        let has_data = match self.commands.resume.is_diskless() {
+            true => self.rules.source_peer().is_some(),
+            false => self.volumes.are_disks_up_to_date(),
+        };
+        let is_proven = has_data && !is_unknown && (!is_managed || self.lease.held_grant(&self.rules).is_some());
         // The superblock of the promotion is written with a flush, which covers the previous daemon's writes (conditions 3 and 6).
         let is_primary = self.role == Role::Primary && self.commands.promotion.is_none();
         let now = self.out.now;
@@ -267,18 +278,18 @@ impl Resource {
 }
 
 impl Volumes {
-    /// Whether a daemon that has only the local disks would have every acknowledged write (condition 6).
+    /// Whether the next daemon would have every acknowledged write (condition 6).
     fn has_every_write(&self, rules: &Rules, peers: &Peers) -> bool {
+        if let Some(has_source) = rules.has_resumable_source(peers) {
+            return has_source || Mutant::ResumeWithoutEveryWrite.active();
+        }
         let is_on_disks = self.iter().all(|volume| {
             volume.disk_state == DiskState::UpToDate
                 && !volume.requests.is_missing_writes
                 && !volume.generations.disk_missed_writes
                 && volume.requests.to_retransmit.is_empty()
         });
-        // The proof rests on the generations and the handshake of two copies.
-        (is_on_disks || Mutant::ResumeWithoutEveryWrite.active())
-            && rules.compare_generations()
-            && peers.iter().all(|peer| peer.role != Role::Primary)
+        (is_on_disks || Mutant::ResumeWithoutEveryWrite.active()) && peers.iter().all(|peer| peer.role != Role::Primary)
     }
 
     /// True only if `follow_generation` would change nothing. It runs after each event, so it walks the volumes and the
@@ -295,8 +306,8 @@ impl Volumes {
 
 impl LeaseState {
     /// The epoch and the tenure of the grant that this process holds.
-    fn held_grant(&self) -> Option<(u64, u64)> {
-        self.grant_epochs()?.0.zip(self.gate().tenure())
+    fn held_grant(&self, rules: &Rules) -> Option<(u64, u64)> {
+        rules.grant_epochs(self)?.0.zip(self.gate().tenure())
     }
 }
 
@@ -333,19 +344,28 @@ impl Commands {
             let count = self.resume.promotions.to_be_bytes();
             let hash = Sha256::new().chain_update(settings.seed).chain_update(count).finalize();
             let promotion = u64::from_be_bytes(hash[..8].try_into().expect("a hash has 32 bytes"));
-            let record = ResumeRecord { promotion, grant: None, is_complete: false, generations: Default::default() };
+            let record = ResumeRecord {
+                promotion,
+                grant: None,
+                is_complete: false,
+                generations: Default::default(),
+                sources: Vec::new(),
+            };
             self.resume.set_record(Some(record));
         }
         if !volumes.record_has_current_generations(self) {
             volumes.indices().for_each(|volume| self.follow_generation(&volumes[volume]));
         }
-        let (grant, has_every_write) = (lease.held_grant(), volumes.has_every_write(rules, peers));
+        let (grant, has_every_write) = (lease.held_grant(rules), volumes.has_every_write(rules, peers));
         let is_managed = lease.gate().is_managed();
         let ResumeState { record: Some(record), has_changed, .. } = &mut self.resume else { return };
         let grant = grant.or(record.grant);
         let wanted = (grant, has_every_write && grant.is_some() == is_managed);
         *has_changed |= (record.grant, record.is_complete) != wanted;
         (record.grant, record.is_complete) = wanted;
+        if let Some(sources) = rules.changed_sources(peers, &record.sources) {
+            (record.sources, *has_changed) = (sources, true);
+        }
     }
 
     fn follow_generation(&mut self, volume: &Volume) {
@@ -374,10 +394,7 @@ impl Commands {
 
     /// Checks the record against the settings and the cluster's grants (conditions 2 and 6), and follows a grant in its tenure.
     fn check_record(&mut self, rules: &Rules, lease: &LeaseState) -> Result<(), ResumeRefusal> {
-        if !rules.compare_generations() {
-            return Err(ResumeRefusal::Incomplete);
-        }
-        let (gate, epochs, held) = (*lease.gate(), lease.grant_epochs(), lease.held_grant());
+        let (gate, epochs, held) = (*lease.gate(), rules.grant_epochs(lease), lease.held_grant(rules));
         let ResumeState { record: Some(record), has_changed, .. } = &mut self.resume else { return Ok(()) };
         if !record.is_complete {
             return Err(ResumeRefusal::Incomplete);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use super::replacement::{Notice, REPLACEMENT_ATTRIBUTE};
 use super::{Controller, LogLevel};
 use crate::agents::{AgentCall, AgentClass, AgentResult, Native};
-use crate::grants::{HolderEvent, SELF_STOP_TIMEOUT};
+use crate::grants::{HolderEvent, Record, SELF_STOP_TIMEOUT};
 use crate::scheduler::effective;
 use crate::state::history::{Report, SHUTDOWN_ATTRIBUTE};
 use crate::state::{ClusterState, MemberKind};
@@ -249,7 +249,6 @@ impl Controller {
                 return true;
             }
             resuming.phase = Phase::Promoting;
-            self.holder.inherit(self.resumable_grants(&resuming.resumption));
             self.start_volumes(resuming);
         }
         let is_promoting = self.update_claims(resuming);
@@ -316,27 +315,30 @@ impl Controller {
         self.run_calls(resuming, calls);
     }
 
-    /// The previous daemon's grants whose tenures can continue. The proof that a disk has every write needs the two-copy rules.
-    fn resumable_grants(&self, resumption: &Resumption) -> BTreeMap<String, (u64, u64)> {
-        let mut grants = resumption.grants.clone();
-        grants.retain(|resource, _| !self.is_multi_copy(resource));
-        grants
+    /// Whether the replica has the data that `record` describes. `None` while that is unknown.
+    fn has_data_to_serve(&self, resource: &str, record: &Record) -> Option<bool> {
+        if self.is_multi_copy(resource) && self.is_up(resource) {
+            return self.has_usable_source(resource);
+        }
+        let Some(status) = self.replicas.get(resource).filter(|status| self.is_up(resource) && !status.lacks_data())
+        else {
+            return Some(false);
+        };
+        (status.is_current() && status.carried_as(record).is_some_and(|it| record.fits(&it))).then_some(true)
     }
 
     /// Claims each resource whose disks are ready, because a grant can remove the other copy from the in-sync set. Returns whether
     /// a resource may still come to serve.
     fn update_claims(&self, resuming: &mut Resuming) -> bool {
         let mut is_promoting = false;
-        for (resource, (epoch, _)) in &self.resumable_grants(&resuming.resumption) {
+        for (resource, (epoch, _)) in &resuming.resumption.grants {
             let Some(record) = self.state.grants.record(resource) else { continue };
-            let status = self.replicas.get(resource).filter(|status| self.is_up(resource) && !status.lacks_data());
-            let is_next = record.epoch == *epoch && record.counted.contains_key(&self.node);
-            match status.filter(|_| is_next) {
-                Some(status) if status.is_current() && status.carried_as(record).is_some_and(|it| record.fits(&it)) => {
-                    resuming.claims.insert(resource.clone(), *epoch);
-                }
-                Some(_) => {}
-                None if is_next => _ = resuming.claims.remove(resource),
+            let is_diskless =
+                self.state.grants.copies(resource).is_some_and(|it| it.can_serve_diskless(record, &self.node));
+            let is_next = record.epoch == *epoch && (is_diskless || record.counted.contains_key(&self.node));
+            match self.has_data_to_serve(resource, record).filter(|_| is_next) {
+                Some(true) => _ = resuming.claims.insert(resource.clone(), *epoch),
+                Some(false) => _ = resuming.claims.remove(resource),
                 None => {}
             }
             let is_granted = self.holder.epoch(resource).is_some();

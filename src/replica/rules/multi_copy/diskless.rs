@@ -71,6 +71,7 @@ impl MultiCopyState {
                 && self.has_current_disks(cx.volumes, *peer)
                 && !state.is_primary
                 && !is_invalidated
+                && self.has_inherited_writes(cx, *peer)
         };
         let Some(peer) = self.source_candidates().find(is_ready) else { return };
         let is_best = self.source_candidates().next() == Some(peer);
@@ -91,6 +92,7 @@ impl MultiCopyState {
         if self.is_synchronized(peer) {
             let node = self.node_of(peer);
             self.volumes.iter_mut().for_each(|volume| volume.comparisons.on_compared(node));
+            self.inherited = None;
             self.read_from(out, peer);
         }
     }

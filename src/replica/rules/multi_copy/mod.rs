@@ -21,6 +21,7 @@
 //! | `role`, `commands`, `disk`, `metadata` | Promotion, admin commands, the local disk, and the order of metadata writes |
 //! | `diskless`, `remote_reads` | A Primary that reads another node's copy |
 //! | `own_copy` | A Primary that has lost its disk, and the resync of that disk |
+//! | `resume` | The source with which the next daemon continues a promotion |
 //! | `grow`, `verify`, `findings`, `verify::repair`, `locked_reads` | Resize, verify and repair |
 //! | `states`, `report`, `status`, `lag`, `inspect` | What DRBD's states, the manager, operators and the simulator see |
 //!
@@ -53,6 +54,7 @@ mod reach;
 mod received;
 mod remote_reads;
 mod report;
+mod resume;
 mod role;
 pub(in crate::replica) mod state;
 pub(super) mod states;

@@ -14,6 +14,7 @@ use super::primary::{Comparisons, PrimarySession, Retry};
 use super::received::ReceivedWrites;
 use super::remote_reads::RemoteReads;
 use super::report::ReportState;
+use super::resume::InheritedSources;
 use super::role::{Period, Promotion};
 use super::verify::Verify;
 use super::writes::PendingWrites;
@@ -45,6 +46,8 @@ pub(in crate::replica) struct MultiCopyState {
     /// The epoch of the last period that has ended.
     pub(super) last_epoch: Option<u64>,
     pub(super) own_copy: OwnCopy,
+    /// Present from a start with a resume record until the first source is chosen.
+    pub(super) inherited: Option<InheritedSources>,
     pub(super) volumes: IndexVec<VolumeIndex, CopyVolume>,
     pub(super) peers: IndexVec<PeerIndex, CopyPeer>,
     pub(super) remote_reads: RemoteReads,
@@ -70,6 +73,7 @@ impl MultiCopyState {
             period: None,
             last_epoch: None,
             own_copy: OwnCopy::default(),
+            inherited: None,
             volumes: settings.volumes.iter().map(|_| CopyVolume::default()).collect(),
             peers: settings.peers.iter().map(|peer| CopyPeer::new(peer, settings.volumes.len())).collect(),
             remote_reads: RemoteReads::default(),

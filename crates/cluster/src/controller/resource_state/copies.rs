@@ -95,6 +95,11 @@ impl Controller {
             || self.resource_states.get(resource).is_some_and(|it| it.multi_copy.report.is_some())
     }
 
+    /// Whether the replica could serve. `None` until it has applied the latest view.
+    pub(in crate::controller) fn has_usable_source(&self, resource: &str) -> Option<bool> {
+        Some(self.resource_states.get(resource)?.multi_copy.current_report()?.disk == DiskFitness::Usable)
+    }
+
     /// Forgets the report and withdraws the view of a resource that stops. The tracker stays, because a proposal may be open.
     pub(super) fn stop_multi_copy(&mut self, resource: &str) {
         let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
