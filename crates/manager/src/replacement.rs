@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::Manager;
 use super::member::{MemberRequest, ReplacementRequest, message};
-use shimai_cluster::controller::ReplacementStep;
+use shimai_cluster::controller::{ReplacementStep, RestartStep};
 use shimai_cluster::state::MemberKind;
 use shimai_model::time::Instant;
 
@@ -111,6 +111,11 @@ impl Manager {
         while !self.is_step_done().await {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Takes a step in the restart of one replica under the same grant. Returns false if the step is not due.
+    pub async fn take_restart_step(&self, resource: &str, step: RestartStep) -> bool {
+        self.ask(|reply| ReplacementRequest::Restart { resource: resource.to_owned(), step, reply }).await == Some(true)
     }
 
     /// An arbiter never joins and runs nothing, so no member needs to wait for it.

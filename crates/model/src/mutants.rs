@@ -292,6 +292,10 @@ pub enum Mutant {
     PromoteCopyThatFellBehind = 284,
     /// A diskless Primary continues its promotion from a copy that has restarted.
     ResumeFromRestartedCopy = 285,
+    /// A monitor reports a replica as stopped while it restarts for a change of its rules.
+    MonitorSeesRestart = 286,
+    /// A change of the rules frees the grant while its holder has a lease.
+    ChangeOfRulesFreesGrant = 287,
     /// A plan can demote the node that has a volume attached.
     AttachmentPinsNothing = 260,
     /// An attachment stays when another node gets the grant.

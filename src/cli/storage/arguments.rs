@@ -348,7 +348,7 @@ pub enum VolumeArguments {
         #[command(flatten)]
         flags: VolumeFlags,
     },
-    /// Change the replication rules of a volume with two copies; this restarts its services
+    /// Change the replication rules of a volume with two copies; its I/O pauses meanwhile
     Convert {
         /// Name of the volume
         name: String,

@@ -17,6 +17,7 @@ mod choice;
 mod nbd;
 pub(super) mod node;
 mod requests;
+pub(super) mod restart;
 pub(super) mod resume;
 mod ublk;
 
@@ -59,11 +60,22 @@ pub(super) struct Devices {
     front_end: FrontEnd,
     /// How long devices wait after the daemon's death.
     timeout: Duration,
-    /// For each device by token, the channel that asks its task to release it. The task closes it when it ends.
-    served: Mutex<BTreeMap<u64, watch::Sender<bool>>>,
+    /// For each device by token, the channel to its task. The task closes it when it ends.
+    served: Mutex<BTreeMap<u64, watch::Sender<Instruction>>>,
     timeout_process: Mutex<Option<Child>>,
     /// Whether the devices are left waiting when their connections end.
     is_kept: Arc<AtomicBool>,
+}
+
+/// What the task of a device does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Instruction {
+    /// Fail the device when its connection ends.
+    Serve,
+    /// Leave the device waiting when its connection ends.
+    Keep,
+    /// Fail the device now.
+    Release,
 }
 
 /// The link between a device and its resource.
@@ -82,35 +94,44 @@ impl Devices {
         self.is_kept.store(true, Ordering::SeqCst);
     }
 
-    fn served(&self) -> MutexGuard<'_, BTreeMap<u64, watch::Sender<bool>>> {
+    fn served(&self) -> MutexGuard<'_, BTreeMap<u64, watch::Sender<Instruction>>> {
         let mut served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
-        served.retain(|_, release| !release.is_closed());
+        served.retain(|_, task| !task.is_closed());
         served
     }
 
     fn is_served(&self, token: u64) -> bool {
-        self.served().contains_key(&token) && !self.is_kept.load(Ordering::SeqCst)
+        self.served().get(&token).is_some_and(|task| *task.borrow() != Instruction::Keep)
+            && !self.is_kept.load(Ordering::SeqCst)
+    }
+
+    /// Returns the channel to the device's task, if it has one. A release is final.
+    fn instruct(&self, token: u64, instruction: Instruction) -> Option<watch::Sender<Instruction>> {
+        let task = self.served().get(&token).cloned()?;
+        task.send_modify(|last| *last = if *last == Instruction::Release { *last } else { instruction });
+        Some(task)
     }
 
     /// Fails a device if it is served, and waits until that is done.
     async fn release(&self, token: u64) {
-        let Some(release) = self.served().get(&token).cloned() else { return };
-        release.send_replace(true);
-        release.closed().await;
+        if let Some(task) = self.instruct(token, Instruction::Release) {
+            task.closed().await;
+        }
     }
 
     /// Starts the task that fails the device when its connection ends.
     fn supervise(&self, device: KernelDevice, mut connection: Connection) {
-        let (release, mut released) = watch::channel(false);
-        self.served().insert(device.token, release);
+        let (task, mut instruction) = watch::channel(Instruction::Serve);
+        self.served().insert(device.token, task);
         let is_kept = Arc::clone(&self.is_kept);
         spawn(async move {
             let (resource, path) = (device.target.resource.clone(), device.path());
+            let released = async { instruction.wait_for(|it| *it == Instruction::Release).await.is_ok() };
             tokio::select! {
-                Ok(()) = released.changed() => tracing::info!(resource, "removing the block device {}", path.display()),
+                true = released => tracing::info!(resource, "removing the block device {}", path.display()),
                 never = reset_crashes_when_stable(device.clone()) => match never {},
                 reason = connection.ended() => {
-                    if is_kept.load(Ordering::SeqCst) {
+                    if is_kept.load(Ordering::SeqCst) || *instruction.borrow() == Instruction::Keep {
                         return;
                     }
                     tracing::warn!(resource, "failing the block device {}: {reason}", path.display());

@@ -222,14 +222,19 @@ async fn take_over(node: Arc<Node>, mut resource: ResourceTakeover, is_planned: 
     };
     if let Err(why) = &result {
         tracing::warn!(resource = name, "cannot take over from the previous daemon: {why}");
-        if node.predecessors.remove(&name).is_some() {
-            let _ = std::fs::remove_file(ResumeFile::path(node.run_dir(), &name));
-        }
-        fail_devices(node.run_dir(), &name, None).await;
+        give_up(&node, &name).await;
     }
     node.resumptions
         .progress
         .send_modify(|progress| _ = progress.results.entry(name).or_default().get_or_insert(result));
+}
+
+/// Fails the devices of a resource, and keeps its next start from continuing their promotion.
+pub(super) async fn give_up(node: &Node, name: &str) {
+    if node.predecessors.remove(name).is_some() {
+        let _ = std::fs::remove_file(ResumeFile::path(node.run_dir(), name));
+    }
+    fail_devices(node.run_dir(), name, None).await;
 }
 
 /// Brings the resource up, and returns the id of its promotion if it has one that continues.

@@ -270,7 +270,10 @@ fn spawn_successor(program: &Path) -> std::io::Result<u32> {
 /// Ends this daemon's work so that the next one can continue it. A clean demotion saves the resync that follows a crash.
 pub(in crate::daemon) async fn hand_over(node: &Node, deadline: Instant) {
     node.devices.keep_for_successor();
-    for_each_resource(node, |running| async move { drop(running.request_resume(ResumeRequest::Pause).await) }).await;
+    for_each_resource(node, |running| async move {
+        drop(running.request_resume(|done| ResumeRequest::Pause("the daemon is being replaced", done)).await)
+    })
+    .await;
     let manager = node.try_manager();
     if let Some(manager) = &manager {
         manager.release_for_replacement(deadline).await;

@@ -102,8 +102,8 @@ pub(crate) enum ResumeRequest {
     PromotionId(Box<dyn FnOnce(Option<u64>) + Send>),
     /// Asks whether the next daemon could continue what this resource does, or why not.
     Check(Box<dyn FnOnce(Result<(), ReplaceRefusal>) + Send>),
-    /// Ends all client connections without replies, and keeps the record through the next demotion.
-    Pause(Box<dyn FnOnce(()) + Send>),
+    /// Ends all client connections for this reason without replies, and keeps the record through the next demotion.
+    Pause(&'static str, Box<dyn FnOnce(()) + Send>),
 }
 
 impl ResourceLoop {
@@ -139,8 +139,8 @@ impl ResourceLoop {
                 callback(self.resource.promotion_id().filter(|_| !self.is_paused()))
             }
             ResumeRequest::Check(callback) => callback(self.check_replaceable()),
-            ResumeRequest::Pause(callback) => {
-                self.pause();
+            ResumeRequest::Pause(reason, callback) => {
+                self.pause(reason);
                 callback(());
             }
         }
@@ -157,9 +157,9 @@ impl ResourceLoop {
     }
 
     /// An error reply would reach the applications, but a client whose connection ends sends its requests again.
-    fn pause(&mut self) {
+    fn pause(&mut self, reason: &str) {
         self.is_paused = true;
-        self.nbd.abort_all("the daemon is being replaced", self.now, &mut self.ring);
+        self.nbd.abort_all(reason, self.now, &mut self.ring);
         self.resource.pause_promotion();
     }
 }

@@ -319,7 +319,9 @@ fn successor(edit: &mut Edit<'_>, name: &str, pool: &str, copy: &VolumeCopy, sou
 }
 
 pub(super) fn begin(edit: &mut Edit<'_>, name: &str, operation: Operation) -> Result<u64, CatalogError> {
-    let stops_on = |node: &str| operation.kind != OperationKind::Grow && operation.nodes.contains_key(node);
+    let stops_on = |node: &str| {
+        operation.kind != OperationKind::Grow && !operation.is_in_place && operation.nodes.contains_key(node)
+    };
     check_not_attached(edit.state, name, |node| operation.kind.replaces_data() || stops_on(node))?;
     let (id, volume) = (operation.id, edit.volume(name)?);
     (volume.operation, volume.failure) = (Some(operation), None);

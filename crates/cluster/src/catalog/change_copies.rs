@@ -211,6 +211,7 @@ fn plan_change_of_rules(
         }
         operation.nodes.extend(prepared([node]));
     }
+    operation.is_in_place = edit.has_safety_level();
     check_record_can_restart(edit.state, name, volume, operation)
 }
 

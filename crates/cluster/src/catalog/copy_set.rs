@@ -157,6 +157,10 @@ pub(super) fn seed(
         set_minimums(&mut set, volume, counts, |_| false);
         set
     });
+    let is_held = super::holder(edit.state, name).is_some_and(|holder| nodes.contains(holder));
+    if is_held && super::in_place_operation(edit.state, name).is_some() {
+        return edit.change_grant(name, GrantChange::ChangeRules { nodes, generation, set });
+    }
     edit.change_grant(name, GrantChange::Seed { nodes, generation });
     if let Some(set) = set {
         edit.change_grant(name, GrantChange::SetCopies { set });

@@ -86,8 +86,10 @@ impl<'a> Edit<'a> {
 
     /// Changes a grant record. The whole edit is void if that record changes before it is committed.
     pub fn change_grant(&mut self, resource: &str, change: GrantChange) {
-        if matches!(change, GrantChange::SetCopies { .. }) {
-            self.require_copies_level();
+        match change {
+            GrantChange::SetCopies { .. } => self.require_copies_level(),
+            GrantChange::ChangeRules { .. } => self.require_safety_level(),
+            _ => {}
         }
         self.grants.push((resource.into(), grant_version(self.state, resource), change));
     }

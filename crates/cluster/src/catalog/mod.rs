@@ -26,6 +26,7 @@ mod create;
 mod edit;
 mod exports;
 mod goals;
+mod in_place;
 mod interval;
 mod labels;
 mod moves;
@@ -72,6 +73,7 @@ pub use exports::{NewExport, export_volume, unexport_volume};
 pub use goals::{
     enabled_services, end_request, end_requests, has_reached, has_requests_to_end, request_outcome, undone,
 };
+pub use in_place::{has_dependent_services, in_place_operation, may_stop_in_place, stop_services_for, undo_in_place};
 pub use interval::{format_interval, parse_interval};
 pub use labels::change_labels;
 pub use moves::{check_copies_agree, move_objection, plan_move};

@@ -64,7 +64,7 @@ pub use event::{
 pub use planning::{ComputedPlan, PlanRequest};
 pub use quorum_loss::SelfStopOutcome;
 pub use replacement::{CRASH_RESUME_TIMEOUT, REPLACEMENT_TIMEOUT};
-pub use resource_state::FORCE_TIMEOUT;
+pub use resource_state::{FORCE_TIMEOUT, RestartStep};
 pub use succession::{ReplacementStep, Resumption};
 
 use super::execution::in_flight::InFlight;

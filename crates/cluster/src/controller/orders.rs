@@ -32,6 +32,8 @@ pub(super) struct WaitingCall {
 pub(super) enum OrderPurpose {
     /// The `start` operation of the `volume` agent. The resource is up afterwards.
     Start(WaitingCall),
+    /// The start after a restart in place, which no agent call waits for.
+    Restart,
     /// Another operation of the agent.
     Call(WaitingCall),
     /// The holder's promotion or demotion step with this ticket.
@@ -67,6 +69,7 @@ impl Controller {
             (OrderPurpose::Start(call) | OrderPurpose::Call(call), Err(why)) => {
                 self.end_call(call.number, AgentResult::because(code::FAILED, why));
             }
+            (OrderPurpose::Restart, result) => self.on_restarted(&resource, result.err()),
             (OrderPurpose::Step(ticket), result) => self.on_step_done(ticket, &resource, result),
             (OrderPurpose::Count(entry), Ok(())) => {
                 self.actions.push(Action::Propose(Box::new(Entry::Grant { resource, entry })))

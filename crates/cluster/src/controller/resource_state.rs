@@ -23,8 +23,10 @@ use shimai_model::time::Instant;
 
 mod comparison;
 mod copies;
+mod restart;
 
 pub(super) use copies::GrantViews;
+pub use restart::RestartStep;
 
 /// How long to wait before a step that has failed is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -78,6 +80,7 @@ pub(super) struct ResourceState {
     promote_calls: Vec<WaitingCall>,
     demote_calls: Vec<i64>,
     multi_copy: copies::MultiCopyState,
+    restart: Option<restart::Restart>,
 }
 
 impl Controller {
@@ -92,12 +95,13 @@ impl Controller {
                 // A forcibly promoted replica may serve before the plan promotes it. That is not a monitor failure.
                 let changes_role =
                     call.interval.is_zero() || call.meta.get("role").is_some_and(|role| role == "Promoted");
-                Some(AgentResult::of(match (resource_state.is_up, resource_state.is_serving && changes_role) {
+                Some(AgentResult::of(match (resource_state.is_running(), resource_state.is_serving && changes_role) {
                     (false, _) => code::NOT_RUNNING,
                     (true, false) => code::OK,
                     (true, true) => code::PROMOTED,
                 }))
             }
+            "start" if resource_state.restart.is_some() => Some(AgentResult::of(code::OK)),
             "start" => {
                 let has_grants = has_grants(&call.parameters);
                 resource_state.unprotected_service = (!has_grants).then_some(call.service);
@@ -106,7 +110,7 @@ impl Controller {
                 None
             }
             "stop" => {
-                (resource_state.is_up, resource_state.is_serving) = (false, false);
+                (resource_state.is_up, resource_state.is_serving, resource_state.restart) = (false, false, None);
                 if resource_state.unprotected_service.is_none() {
                     // There may be a promotion that the plan does not know of. The resource needs a new one after it
                     // starts again.
@@ -120,7 +124,7 @@ impl Controller {
                 None
             }
             // The caller does not know yet that the resource was stopped.
-            "promote" | "demote" if !resource_state.is_up => Some(AgentResult::of(code::NOT_RUNNING)),
+            "promote" | "demote" if !resource_state.is_running() => Some(AgentResult::of(code::NOT_RUNNING)),
             "demote" if resource_state.unprotected_service.is_some() => {
                 self.send_tracked_order(OrderPurpose::Call(waiting_call), resource, Order::StepDown);
                 None
@@ -306,6 +310,9 @@ impl Controller {
     /// Completes a waiting `Disk` step once the disks have reported their generations, or releases the grant if there
     /// is no disk.
     fn check_disk_generations(&mut self, resource: &str) {
+        if self.is_restarting(resource) {
+            return;
+        }
         if self.is_multi_copy(resource) && self.is_up(resource) {
             return self.check_multi_copy_disk(resource);
         }
@@ -384,6 +391,7 @@ impl Controller {
     fn abdicate_replica(&mut self, resource: String) {
         let resource_state = self.resource_states.entry(resource.clone()).or_default();
         (resource_state.permit, resource_state.step, resource_state.pending_disk_step) = (None, None, None);
+        resource_state.stop_serving_through_restart();
         self.send_tracked_order(OrderPurpose::Release, resource, Order::Abdicate);
     }
 
@@ -415,7 +423,8 @@ impl Controller {
     fn on_replica_status(&mut self, resource: String, status: ReplicaStatus) {
         let had_data =
             self.replicas.insert(resource.clone(), status.clone()).is_some_and(|former| !former.lacks_data());
-        let has_lost_data = had_data && status.lacks_data() && !self.is_multi_copy(&resource);
+        let has_lost_data =
+            had_data && status.lacks_data() && !self.is_multi_copy(&resource) && !self.is_restarting(&resource);
         if has_lost_data && !status.is_serving && self.holder.epoch(&resource).is_some() {
             // The generation that it had to write before serving may be lost with the disk.
             self.release_diskless(&resource);
@@ -545,6 +554,7 @@ impl Controller {
     /// Runs the pending work of each resource: agent calls, retries, and disk and peer checks.
     pub(super) fn settle_resources(&mut self) {
         for resource in self.poll_scope.select(&self.resource_states, |_| true) {
+            self.settle_restart(&resource);
             self.settle_multi_copy(&resource);
             self.complete_role_calls(&resource);
             self.report_disk_state(&resource);
@@ -563,6 +573,10 @@ impl Controller {
         self.resource_states.get(resource).is_some_and(|resource_state| resource_state.is_serving)
     }
 
+    fn is_restarting(&self, resource: &str) -> bool {
+        self.resource_states.get(resource).is_some_and(ResourceState::is_restarting)
+    }
+
     fn holds_grant(&self, resource: &str) -> bool {
         self.state.grants.record(resource).is_some_and(|record| record.is_held_by(&self.node, self.incarnation))
     }
@@ -571,7 +585,8 @@ impl Controller {
         let is_held = self.holds_grant(resource);
         let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
         let may_serve = is_held || resource_state.unprotected_service.is_some();
-        resource_state.is_serving = may_serve && self.replicas.get(resource).is_some_and(|status| status.is_serving);
+        let is_primary = self.replicas.get(resource).is_some_and(|status| status.is_serving);
+        resource_state.is_serving = may_serve && (is_primary || resource_state.will_serve_again());
         if resource_state.is_serving {
             let ResourceState { promote_calls, multi_copy, .. } = &mut *resource_state;
             let done = promote_calls.extract_if(.., |call| multi_copy.may_end_promotion(self.now, call));
@@ -601,6 +616,9 @@ impl Controller {
     /// Ends the tenure if the last in-sync copy has lost its disk, and publishes whether this node is barred from
     /// promotion. The next tenure starts when the disk is back.
     fn report_disk_state(&mut self, resource: &str) {
+        if self.is_restarting(resource) {
+            return;
+        }
         if self.is_multi_copy(resource) {
             return self.report_multi_copy_disk(resource);
         }

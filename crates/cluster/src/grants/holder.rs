@@ -241,6 +241,11 @@ impl Holder {
         }
     }
 
+    /// Repeats the promotion for a replica that restarts. If the stopped one served and lacks a write, the grant is released instead.
+    pub(crate) fn on_replica_stopped(&mut self, resource: &str, has_every_write: bool) {
+        self.update_lease(resource, |lease| lease.on_replica_stopped(has_every_write));
+    }
+
     /// Sets whether virtual IPs and services stay after a lease expires, because no takeover is possible while this
     /// node is alive.
     pub fn set_freezes(&mut self, freezes: bool) {

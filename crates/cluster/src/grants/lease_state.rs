@@ -328,14 +328,21 @@ impl LeaseState {
         held.stage = RoleStage::Ready(RoleStep::Serve);
     }
 
-    pub(super) fn on_release(&mut self) {
+    /// Forgets what the stopped replica has reported. The next one has no old connection, so it begins with the `Disk` step.
+    pub(super) fn on_replica_stopped(&mut self, has_every_write: bool) {
         let Some(held) = &mut self.held else { return };
-        let is_promoting = match held.stage {
-            RoleStage::Ready(step) | RoleStage::Running(step, _) => step != RoleStep::Quiesce,
-            RoleStage::Serving => true,
-            RoleStage::Demoted | RoleStage::WrongDisk => false,
-        };
-        if is_promoting {
+        let is_in_sync = |own: &Grantee| self.record.counted.contains_key(&own.node) && !held.has_lost(&own.node);
+        let may_continue =
+            (has_every_write || !held.admits_clients) && self.record.holder.as_ref().is_some_and(is_in_sync);
+        (held.durable, held.advancing, held.disk_generations, held.lost) = Default::default();
+        (held.mirrored_peer, held.has_caught_up) = (None, false);
+        if held.is_promoting() {
+            held.stage = RoleStage::Ready(if may_continue { RoleStep::Disk } else { RoleStep::Quiesce });
+        }
+    }
+
+    pub(super) fn on_release(&mut self) {
+        if let Some(held) = self.held.as_mut().filter(|held| held.is_promoting()) {
             held.stage = RoleStage::Ready(RoleStep::Quiesce);
         }
     }
@@ -372,7 +379,8 @@ impl LeaseState {
         let Some(held) = self.held.as_mut().filter(is_due) else { return };
         let is_leaving =
             matches!(held.stage, RoleStage::Ready(RoleStep::Quiesce) | RoleStage::Running(RoleStep::Quiesce, _));
-        held.stage = RoleStage::Ready(if is_leaving { RoleStep::Quiesce } else { RoleStep::Serve });
+        let next = if held.has_verified_disk() { RoleStep::Serve } else { RoleStep::Disk };
+        held.stage = RoleStage::Ready(if is_leaving { RoleStep::Quiesce } else { next });
         self.suspend(context);
     }
 
@@ -438,6 +446,15 @@ impl HeldGrant {
     /// When the lease is withdrawn from the data path, unless it is renewed before. The next renewal attempt notices that.
     fn withdraw_at(&self, settings: &Settings) -> Option<Instant> {
         self.expires_at.filter(|_| self.admits_clients && !settings.freezes).map(|ends| ends + settings.timing.lease())
+    }
+
+    /// True if the replica serves, or is on its way to that.
+    fn is_promoting(&self) -> bool {
+        match self.stage {
+            RoleStage::Ready(step) | RoleStage::Running(step, _) => step != RoleStep::Quiesce,
+            RoleStage::Serving => true,
+            RoleStage::Demoted | RoleStage::WrongDisk => false,
+        }
     }
 
     fn has_lost(&self, node: &str) -> bool {

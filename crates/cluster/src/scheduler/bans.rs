@@ -10,6 +10,7 @@ use crate::configuration::score::Score;
 use crate::configuration::{Configuration, Location, tree};
 use crate::state::ClusterState;
 use crate::state::catalog::{OperationKind, Volume};
+use crate::status::is_active;
 
 /// Adds the bans to a compiled configuration. `shimai why` prints their ids.
 pub(crate) fn add_bans(configuration: &mut Configuration, state: &ClusterState) {
@@ -23,7 +24,7 @@ pub(crate) fn add_bans(configuration: &mut Configuration, state: &ClusterState) 
             continue;
         };
         for node in configuration.nodes.iter().map(|node| &node.name) {
-            if let Some(reason) = ban_reason(state, volume, node) {
+            if let Some(reason) = ban_reason(state, &service, volume, node) {
                 configuration.locations.push(Location::new(
                     format!("{resource}-{reason}-on-{node}"),
                     &root.id,
@@ -35,11 +36,14 @@ pub(crate) fn add_bans(configuration: &mut Configuration, state: &ClusterState) 
     }
 }
 
-fn ban_reason(state: &ClusterState, volume: &Volume, node: &str) -> Option<&'static str> {
+fn ban_reason(state: &ClusterState, service: &str, volume: &Volume, node: &str) -> Option<&'static str> {
     if volume.host(node).is_none() {
         return Some("has-no-copy");
     }
-    match volume.operation.as_ref().filter(|operation| operation.stops_on(node)).map(|operation| &operation.kind) {
+    let is_running =
+        || state.status.nodes.get(node).and_then(|it| it.history.get(service)).is_some_and(|it| is_active(it));
+    let stopping = volume.operation.as_ref().filter(|it| it.stops_on(node) && !(it.is_in_place && is_running()));
+    match stopping.map(|operation| &operation.kind) {
         Some(OperationKind::Rollback { .. }) => Some("is-being-rolled-back"),
         Some(OperationKind::Delete { .. }) => Some("is-being-deleted"),
         Some(OperationKind::AddCopy | OperationKind::ReplaceCopy) => Some("restarts-for-a-new-copy"),
@@ -59,5 +63,7 @@ pub(crate) fn differs(before: Option<&Volume>, after: Option<&Volume>) -> bool {
         copies.map(|(node, copy)| (node, copy.member)).collect()
     }
     let [old, new] = [before, after].map(|volume| Some(volume?.attachment.as_ref()?.id));
-    old != new || allowed(before) != allowed(after)
+    let is_in_place =
+        |volume: Option<&Volume>| volume.and_then(|it| it.operation.as_ref()).is_some_and(|it| it.is_in_place);
+    old != new || is_in_place(before) != is_in_place(after) || allowed(before) != allowed(after)
 }

@@ -1,11 +1,11 @@
-//! The member task's part in replacing its daemon.
+//! The member task's part in replacing its daemon, or one replica.
 
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 use super::MemberTask;
-use shimai_cluster::controller::ReplacementStep;
+use shimai_cluster::controller::{ReplacementStep, RestartStep};
 use shimai_io::task::spawn;
 use shimai_model::time::Instant;
 
@@ -13,6 +13,12 @@ use shimai_model::time::Instant;
 #[derive(Debug)]
 pub(crate) enum ReplacementRequest {
     Begin(ReplacementStep),
+    /// Takes a step in the restart of one replica, and replies whether it was due.
+    Restart {
+        resource: String,
+        step: RestartStep,
+        reply: oneshot::Sender<bool>,
+    },
     IsDone {
         reply: oneshot::Sender<bool>,
     },
@@ -31,6 +37,9 @@ impl MemberTask {
     pub(super) fn on_replacement_request(&mut self, request: ReplacementRequest) {
         match request {
             ReplacementRequest::Begin(step) => self.controller.begin_replacement_step(step),
+            ReplacementRequest::Restart { resource, step, reply } => {
+                _ = reply.send(self.controller.take_restart_step(&resource, step))
+            }
             ReplacementRequest::IsDone { reply } => _ = reply.send(self.controller.is_replacement_step_done()),
             ReplacementRequest::WatchdogTimeout { reply } => _ = reply.send(self.self_fence.watchdog_timeout()),
             ReplacementRequest::LeaveAddresses { until, reply } => {

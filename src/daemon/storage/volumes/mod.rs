@@ -13,6 +13,7 @@ pub(in crate::daemon) mod definition;
 mod error;
 mod file_system;
 mod files;
+mod in_place;
 mod reconciler;
 mod start;
 mod steps;

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::reconciler::VolumeTask;
-use super::{VolumeError, backlog, blocking, file_system, files, lock};
+use super::{VolumeError, backlog, blocking, file_system, files, in_place, lock};
 use crate::cluster::catalog::{self, Disk, Source, Step, StepResult, StoppedDisk, Volume};
 use crate::cluster::state::ClusterState;
 use crate::control::Verb;
@@ -98,6 +98,7 @@ pub(super) async fn perform(
             return Ok(extend(task, state, disk, size).await.map_or_else(failed, |()| StepResult::Done));
         }
         Step::InspectStoppedDisk { .. } => {
+            in_place::stop(task, state).await?;
             confirm_stopped(&task.node, state, &task.name).await?;
             return Ok(inspect(&task.node, &task.name)
                 .await

@@ -55,6 +55,15 @@ pub enum GrantChange {
         /// The new copy set.
         set: CopySet,
     },
+    /// Like `Seed` and then `SetCopies`, but keeps the epoch and the holder, whose replica has stopped with one of those disks.
+    ChangeRules {
+        /// The new in-sync set.
+        nodes: BTreeSet<String>,
+        /// The current UUID on their disks.
+        generation: u64,
+        /// The copy set. `None` for the two-copy rules.
+        set: Option<CopySet>,
+    },
 }
 
 /// The changed records of the catalog, with the versions that the change is based on.

@@ -329,6 +329,9 @@ pub struct Operation {
     /// Whether a delete or a rollback is undone if the volume has a client record, because it was not forced.
     #[serde(skip_serializing_if = "is_default")]
     pub needs_no_clients: bool,
+    /// Whether the nodes restart their replicas by themselves, so that the scheduler stops no service.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_in_place: bool,
 }
 
 /// The kind of an [`Operation`].

@@ -515,10 +515,19 @@ impl GrantLedger {
         self.copies.remove(resource);
         // The new epoch ends the tenures on the old disks. The record stays, because nodes compare its versions.
         let forced = std::mem::take(&mut record.forced);
+        let grant = (record.epoch, record.holder.take());
         *record = Record { epoch: record.epoch + 1, version: record.version, forced, ..Record::default() };
-        if let GrantChange::Seed { nodes, generation } = change {
+        if let GrantChange::Seed { nodes, generation } | GrantChange::ChangeRules { nodes, generation, .. } = change {
             record.counted = nodes.iter().map(|node| (node.clone(), latest(node).unwrap_or_default())).collect();
             record.generations.insert(0, GenerationChain { current: *generation, parents: Vec::new() });
+        }
+        if let GrantChange::ChangeRules { set, .. } = change {
+            // As after a grant, a disk that keeps the pair's generation has missed writes.
+            let copies = set.as_ref().and_then(|set| CopyRecord::start(record, set));
+            self.copies.extend(copies.map(|copies| (resource.to_owned(), CopyRecord { number: 1, ..copies })));
+            if !Mutant::ChangeOfRulesFreesGrant.active() {
+                (record.epoch, record.holder) = grant;
+            }
         }
     }
 

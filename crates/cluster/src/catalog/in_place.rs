@@ -1,0 +1,55 @@
+//! Changes the rules of a volume while its services keep running.
+//!
+//! ```text
+//! the holder stops its replica ─▶ the other copy stops ─▶ commit, with the same grant ─▶ both start again
+//! ```
+//!
+//! The nodes do that by themselves (`controller`), and the scheduler bans no running instance. If a user of the volume cannot
+//! wait, the holder turns the operation into an ordinary one, for which the scheduler stops the services.
+
+use super::advance::undo;
+use super::attachments::check_not_attached;
+use super::{Edit, Operation, Stage, holder, resources};
+use crate::scheduler::effective;
+use crate::state::ClusterState;
+
+/// The volume's operation, if the nodes restart their replicas for it.
+#[must_use]
+pub fn in_place_operation<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Operation> {
+    state.catalog().volumes.get(name)?.operation.as_ref().filter(|operation| operation.is_in_place)
+}
+
+/// Whether a node may stop its replica now. A Secondary that stopped before the Primary would miss writes.
+#[must_use]
+pub fn may_stop_in_place(state: &ClusterState, name: &str, node: &str) -> bool {
+    in_place_operation(state, name).is_some_and(|operation| {
+        let has_stopped = |holder: &str| operation.nodes.get(holder).is_some_and(|it| it.stage == Stage::Stopped);
+        holder(state, name).is_none_or(|holder| holder == node || has_stopped(holder))
+    })
+}
+
+/// Whether other cluster resources than the volume's own mount and address depend on it.
+#[must_use]
+pub fn has_dependent_services(state: &ClusterState, name: &str) -> bool {
+    let volume = state.catalog().volumes.get(name);
+    volume.is_some_and(|volume| !resources::foreign_users(&effective::written(state), name, volume).is_empty())
+}
+
+/// Lets the scheduler stop the volume and its services for the operation `id`. It would not stop an attached volume, whose
+/// operation is undone instead.
+pub fn stop_services_for(edit: &mut Edit<'_>, name: &str, id: u64, node: &str) {
+    if let Err(refusal) = check_not_attached(edit.state, name, |attached| attached == node) {
+        return undo_in_place(edit, name, id, node, &refusal.message);
+    }
+    let operation = edit.catalog.volumes.get_mut(name).and_then(|volume| volume.operation.as_mut());
+    if let Some(operation) = operation.filter(|operation| operation.id == id) {
+        operation.is_in_place = false;
+    }
+}
+
+/// Undoes the operation `id`, unless it has ended, so that the clients on `node` can continue.
+pub fn undo_in_place(edit: &mut Edit<'_>, name: &str, id: u64, node: &str, reason: &str) {
+    if in_place_operation(edit.state, name).is_some_and(|operation| operation.id == id) {
+        undo(edit, name, node, reason);
+    }
+}

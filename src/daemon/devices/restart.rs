@@ -1,0 +1,71 @@
+//! Keeps the block devices of a resource waiting while this daemon restarts it, as they would wait for the next daemon.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::time::timeout;
+
+use super::node::Node;
+use super::resume::TakeoverError;
+use super::{Instruction, STEP_TIMEOUT};
+use crate::control::Verb;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::resources::running::RunningResource;
+use crate::engine::{Predecessor, ResumeFile, ResumeRequest};
+use crate::io::clock;
+use crate::manager::agents::{KernelDevice, fail_devices};
+use crate::model::time::Instant;
+use crate::replica::ResumeRefusal;
+use crate::replica::event::Command;
+
+/// The promotion of a stopped resource, which its next start is to continue.
+pub(in crate::daemon) struct PausedPromotion {
+    name: String,
+    outcome: UnboundedReceiver<Result<u64, ResumeRefusal>>,
+    deadline: Instant,
+}
+
+/// Stops a resource without failing a request. Returns its promotion if that can continue, within `limit` from the stop.
+pub(in crate::daemon) async fn stop(node: &Node, name: &str, limit: Duration) -> Option<PausedPromotion> {
+    let _guard = node.resource_locks.acquire(name, Verb::Down, &ReplySink::discarding()).await;
+    let running = node.find(name)?;
+    let devices = KernelDevice::all(node.run_dir()).into_iter().filter(|device| device.target.resource == name);
+    let tasks: Vec<_> = devices.filter_map(|device| node.devices.instruct(device.token, Instruction::Keep)).collect();
+    if !matches!(timeout(STEP_TIMEOUT, pause_and_stop(&running)).await, Ok(Ok(()))) {
+        tracing::warn!(resource = name, "the resource did not stop in time, and recovers as after a crash");
+        running.stop_now().await;
+    }
+    node.forget(&running);
+    for task in tasks {
+        task.closed().await;
+    }
+    let file = ResumeFile::read(&ResumeFile::path(node.run_dir(), name));
+    let record = file.map(|file| file.record).filter(|record| record.is_complete);
+    fail_devices(node.run_dir(), name, record.as_ref().map(|record| record.promotion)).await;
+    let ((sender, outcome), deadline) = (unbounded_channel(), clock::now() + limit);
+    node.predecessors.insert(name.to_owned(), Predecessor { record: record?, deadline, outcome: sender });
+    Some(PausedPromotion { name: name.to_owned(), outcome, deadline })
+}
+
+async fn pause_and_stop(running: &RunningResource) -> Result<(), RequestError> {
+    running.request_resume(|done| ResumeRequest::Pause("the resource is restarting", done)).await?;
+    running.command(Command::StepDown).await?;
+    running.stop_gracefully().await
+}
+
+impl PausedPromotion {
+    /// Connects the devices when the resource is Primary again, or fails them.
+    pub(in crate::daemon) async fn resume(mut self, node: &Node) {
+        if let Err(why) = self.connect_devices(node).await {
+            tracing::warn!(resource = self.name, "the promotion does not continue after the restart: {why}");
+            super::resume::give_up(node, &self.name).await;
+        }
+    }
+
+    async fn connect_devices(&mut self, node: &Node) -> Result<(), TakeoverError> {
+        let outcome = timeout(self.deadline.since(clock::now()), self.outcome.recv()).await;
+        let promotion = outcome.map_err(|_| ResumeRefusal::TimedOut)?.ok_or(ResumeRefusal::Demoted)??;
+        super::take_over(node, &node.require(&self.name)?, promotion, true).await
+    }
+}
