@@ -140,17 +140,25 @@ impl Simulation {
             return true;
         }
         self.change_settings(|desired| desired.allowed = 0);
-        if (0..2).all(|host| self.is_banned_and_stopped(host)) {
-            match [0, 1].map(|host| self.hosts[host].storage.generation()) {
-                [Ok(first), Ok(second)] if first.same_as(second) => {
-                    let nodes = self.profile.set.hosts.keys().cloned().collect();
-                    let seed = GrantChange::Seed { nodes, generation: first.masked() };
-                    let set_copies = GrantChange::SetCopies { set: self.profile.set.clone() };
-                    self.submit(grant_changes(self.log.state(), [seed, set_copies]));
-                }
-                found => self.fail("conversion", format_args!("the stopped pair has the generations {found:x?}")),
-            }
+        if (0..2).all(|host| self.is_banned_and_stopped(host))
+            && let Some(generation) = self.generation_of_stopped_pair()
+        {
+            let nodes = self.profile.set.hosts.keys().cloned().collect();
+            let seed = GrantChange::Seed { nodes, generation };
+            let set_copies = GrantChange::SetCopies { set: self.profile.set.clone() };
+            self.submit(grant_changes(self.log.state(), [seed, set_copies]));
         }
         false
+    }
+
+    /// The generation that both disks of a stopped pair must have.
+    pub(super) fn generation_of_stopped_pair(&mut self) -> Option<u64> {
+        match [0, 1].map(|host| self.hosts[host].storage.generation()) {
+            [Ok(first), Ok(second)] if first.same_as(second) => Some(first.masked()),
+            found => {
+                self.fail("conversion", format_args!("the stopped pair has the generations {found:x?}"));
+                None
+            }
+        }
     }
 }

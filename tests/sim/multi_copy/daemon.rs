@@ -79,6 +79,8 @@ pub(super) struct Daemon {
     /// The time until which the daemon does not apply the log.
     pub(super) stalled_until: u64,
     pub(super) controller: Controller,
+    /// True while `replace-daemon` runs.
+    pub(super) is_replaced: bool,
     needs_look: bool,
     pub(super) has_quorum: bool,
     contacts: [Option<Contact>; NAMES.len()],
@@ -119,6 +121,7 @@ impl Daemon {
         let store = std::mem::take(&mut sim.hosts[host].store);
         let (clock, node, replayed) = (sim.clock(host), NAMES[host].to_owned(), store.committed);
         let is_fresh_boot = !sim.hosts[host].has_run_agent;
+        let controller = Controller::new(node.clone(), incarnation, LeaseTiming::ORDINARY, is_fresh_boot);
         Self {
             host,
             incarnation,
@@ -127,7 +130,8 @@ impl Daemon {
             applied: 0,
             replayed,
             stalled_until: 0,
-            controller: Controller::new(node.clone(), incarnation, LeaseTiming::ORDINARY, is_fresh_boot),
+            controller: sim.take_resumption(host).into_iter().fold(controller, Controller::with_resumption),
+            is_replaced: false,
             needs_look: true,
             has_quorum: false,
             contacts: [None; NAMES.len()],

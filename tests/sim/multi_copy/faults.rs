@@ -115,7 +115,8 @@ impl Simulation {
     }
 
     fn inject_anywhere(&mut self, fault: Fault) {
-        let host = self.log.holder().filter(|_| self.rng.chance(250)).unwrap_or_else(|| self.any_host());
+        let host =
+            self.log.holder().filter(|_| self.rng.chance(self.profile.holder_share)).unwrap_or_else(|| self.any_host());
         let other = self.log.holder().filter(|it| *it != host && self.rng.chance(700));
         let other = other.unwrap_or_else(|| self.other_host(host));
         // Half of the durations are spread over all magnitudes, and the other half are long.
@@ -170,6 +171,7 @@ impl Simulation {
                 self.after(duration, Scheduled::Repair(Repair::Resume(host)));
             }
             Fault::Kill | Fault::PowerLoss => self.crash(host, fault == Fault::PowerLoss, duration),
+            Fault::ReplaceDaemon => self.replace_daemon(host),
             Fault::DoublePowerLoss => self.cut_power([host, other].into_iter(), duration),
             Fault::TotalPowerLoss => self.cut_power(0..self.hosts.len(), duration),
             Fault::DiskError => self.hosts[host].storage.errors_left = self.rng.within(1, 3) as u32,

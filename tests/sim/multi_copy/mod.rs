@@ -13,6 +13,7 @@
 //! disks, network        backing devices and replication connections
 //! clients, ledger       applications, and what was promised to them
 //! device                the block device of a Primary
+//! restarts              replaced daemons, lost disks and converted pairs, which a promotion outlasts
 //! invariants            R1 to R5 of `docs/dev/multi-copy.md`
 //! activity_log          the invariants of the automatic activity log
 //! faults, operator      injected faults and admin commands
@@ -45,6 +46,7 @@ mod network;
 mod operator;
 pub(crate) mod profile;
 mod replica;
+mod restarts;
 pub(crate) mod runner;
 mod scripts;
 mod simulation;

@@ -13,6 +13,7 @@ use super::profile::Fault::{
     Move, PowerLoss, Reset, Standby, TotalPowerLoss,
 };
 use super::profile::{Features, Metadata, Profile};
+use super::restarts;
 use super::scripts::{DISKLESS, Line, scripted, smaller_and_then_larger_disk_forced};
 use crate::mutants::MutantCase;
 use crate::rng::Rng;
@@ -55,6 +56,14 @@ pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::ReadmitWithoutProbe, 5, |seed| with_lasting_fault(seed, Lasting::SlowCopy, false)),
     (Mutant::CutOffPrimaryKeepsRole, 5, |seed| with_lasting_fault(seed, Lasting::PrimaryCutOff, false)),
     (Mutant::HandOverWithoutReach, 5, |seed| with_lasting_fault(seed, Lasting::AllLinksCut, false)),
+    (Mutant::ReplyWithOwnCopyCounted, 100, restarts::failing_primary_disks),
+    (Mutant::RetireIgnoresOwnCopy, 100, restarts::failing_primary_disks),
+    (Mutant::OwnResyncIgnoresDiskMarks, 1000, restarts::failing_primary_disks),
+    (Mutant::OwnResyncMarksNothing, 1000, restarts::failing_primary_disks),
+    (Mutant::PromoteCopyThatFellBehind, 100, restarts::lease_lost_without_the_disk),
+    (Mutant::ResumeFromRestartedCopy, 100, restarts::power_loss_behind_a_diskless_primary),
+    (Mutant::MonitorSeesRestart, 100, restarts::converting_in_place),
+    (Mutant::ChangeOfRulesFreesGrant, 20, restarts::converting_in_place),
     (Mutant::RegainedSpaceNotMarked, 100, smaller_and_then_larger_disk_forced),
     (Mutant::DigestOfFirstSector, 300, |seed| with_automatic_resync(power_losses(seed))),
     (Mutant::HoleQueryWithoutRangeLock, 3000, |seed| with_automatic_resync(power_losses(seed))),

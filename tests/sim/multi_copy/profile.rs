@@ -43,6 +43,7 @@ pub(crate) enum Fault {
     Isolate,
     Pause,
     Kill,
+    ReplaceDaemon,
     PowerLoss,
     /// Two hosts lose power at once.
     DoublePowerLoss,
@@ -188,6 +189,14 @@ pub(crate) struct Profile {
     pub(crate) has_handlers: bool,
     /// True if an operator attaches and detaches the volume.
     pub(crate) has_attachments: bool,
+    /// True if the daemon after a crashed one claims its grant, as for a waiting device.
+    pub(crate) claims_after_crash: bool,
+    /// True if a pair is converted under its grant.
+    pub(crate) converts_in_place: bool,
+    /// True if the faults must not end the first promotion.
+    pub(crate) keeps_promotion: bool,
+    /// How many of 1000 faults are aimed at the holder.
+    pub(crate) holder_share: u64,
     pub(crate) has_automatic_timeouts: bool,
     /// The fault that precedes the random ones.
     pub(super) lasting: Option<Lasting>,
@@ -231,6 +240,11 @@ impl Profile {
         let mut rng = Rng::new(seed).fork(3);
         if Rng::new(seed).fork(24).chance(50) {
             return super::lasting::any_lasting_fault(seed);
+        }
+        match Rng::new(seed).fork(44).below(14) {
+            0 => return super::restarts::restarting_daemons(seed),
+            1 => return super::restarts::failing_primary_disks(seed),
+            _ => {}
         }
         match rng.below(11) {
             0..4 => Self::synchronous(seed),
@@ -276,7 +290,7 @@ impl Profile {
     }
 
     /// Gives some runs fence devices, and some a volume of several or many extents.
-    fn varied(mut self) -> Self {
+    pub(super) fn varied(mut self) -> Self {
         let mut rng = Rng::new(self.seed).fork(4);
         if rng.chance(100) {
             (self.fences, self.duration) = (true, 3 * SECOND);
@@ -312,7 +326,8 @@ impl Profile {
     /// Like `with_many`, for a list of names such as `Kill,Reset`.
     pub(super) fn with_named_faults(self, names: &str) -> Self {
         let parse = |name: &str| {
-            let mut known = [COMMON_FAULTS, CHANGES, SITE_FAULTS, &[Fault::Verify]].into_iter().flatten();
+            let mut known =
+                [COMMON_FAULTS, CHANGES, SITE_FAULTS, &[Fault::Verify, Fault::ReplaceDaemon]].into_iter().flatten();
             *known.find(|fault| format!("{fault:?}") == name).unwrap_or_else(|| panic!("{name:?} is not a fault"))
         };
         self.with_many(&names.split(',').map(parse).collect::<Vec<_>>())
@@ -412,6 +427,10 @@ impl Profile {
             ends_with_sequential_writer: false,
             has_automatic_resync: false,
             has_attachments: false,
+            claims_after_crash: Rng::new(seed).fork(42).chance(300),
+            converts_in_place: Rng::new(seed).fork(43).coin(),
+            keeps_promotion: false,
+            holder_share: 250,
             has_handlers: rng.chance(200),
             has_automatic_timeouts: Rng::new(seed).fork(23).coin(),
             lasting: None,

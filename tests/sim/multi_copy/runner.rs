@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::device::{DISKLESS_TAKEOVERS, TAKEOVERS};
+use super::invariants::{LEFT_DISKS, RESYNCED_DISKS};
 use super::profile::{Origin, Profile};
+use super::restarts::{self, CONVERSIONS, REPLACEMENTS};
 use super::simulation::{Scheduled, Simulation};
 use crate::profile::{MILLISECOND, SECOND};
 use crate::runner::{Outcome, Totals, catch_panic, cpu_seconds, env_number, run_each};
@@ -45,7 +48,7 @@ fn run_phases(sim: &mut Simulation) {
     // In some runs the faults meet the first start.
     let profile = &sim.profile;
     let must_wait = profile.origin == Origin::Pair || profile.latency_limit.is_some() || profile.is_fault_free();
-    if must_wait || profile.lasting.is_some() || sim.rng.chance(900) {
+    if must_wait || profile.lasting.is_some() || profile.keeps_promotion || sim.rng.chance(900) {
         run_until_serving(sim);
     }
     if let Some(fault) = sim.profile.lasting {
@@ -58,10 +61,19 @@ fn run_phases(sim: &mut Simulation) {
     }
     if sim.profile.origin == Origin::Pair {
         sim.count("pairs converted");
-        run_until(sim, |sim| (!sim.continue_conversion()).then_some("the pair is not converted"));
-        run_until_serving(sim);
+        if sim.profile.converts_in_place {
+            sim.convert_in_place();
+        } else {
+            run_until(sim, |sim| (!sim.continue_conversion()).then_some("the pair is not converted"));
+            run_until_serving(sim);
+        }
         sim.begin_addition(None);
     }
+    if sim.profile.keeps_promotion {
+        // A diskless host gets the role after the first start.
+        sim.run(2 * SECOND);
+    }
+    let promotion = sim.promotion();
     sim.begin_faults();
     let mut attachments = super::attachments::of(&sim.profile);
     let horizon = sim.profile.horizon;
@@ -76,6 +88,9 @@ fn run_phases(sim: &mut Simulation) {
     sim.end_faults();
     attachments.iter_mut().for_each(|attachments| attachments.finish(sim));
     run_until_serving(sim);
+    if sim.profile.keeps_promotion {
+        sim.check_promotion_continues(promotion);
+    }
     sim.clients.are_stopped = true;
     run_until(sim, |sim| sim.recovery_blocker().or_else(|| sim.unfinished_work()).or_else(|| sim.unretired_extents()));
     sim.check_copies_are_equal();
@@ -91,7 +106,7 @@ fn run_phases(sim: &mut Simulation) {
 }
 
 /// Runs until the resource has recovered, and has answered a request from after this call.
-fn run_until_serving(sim: &mut Simulation) {
+pub(super) fn run_until_serving(sim: &mut Simulation) {
     let since = Some(sim.now);
     run_until(sim, |sim| {
         sim.recovery_blocker().or_else(|| {
@@ -104,7 +119,7 @@ fn run_until_serving(sim: &mut Simulation) {
 }
 
 /// Runs until `blocker` finds no reason to wait. R5 is violated if that takes too long.
-fn run_until(sim: &mut Simulation, blocker: impl Fn(&mut Simulation) -> Option<&'static str>) {
+pub(super) fn run_until(sim: &mut Simulation, blocker: impl Fn(&mut Simulation) -> Option<&'static str>) {
     let deadline = sim.now + RECOVERY_TIMEOUT;
     while sim.failure.is_none()
         && let Some(what) = blocker(sim)
@@ -135,6 +150,11 @@ fn print_failures(totals: &Totals) {
 fn run_seeds(test: &str, generate: fn(u64) -> Profile, coverage: &[(&str, u64)]) {
     let seeds = env_number("SHIMAI_COPIES_SEEDS").unwrap_or(SEEDS);
     run_so_many_seeds(test, generate, seeds, &[coverage, &COMMON_COVERAGE[..]].concat());
+}
+
+/// One in `divisor` of the seeds that the environment requests.
+fn share_of_seeds(divisor: u64) -> u64 {
+    env_number("SHIMAI_COPIES_SEEDS").unwrap_or(SEEDS).div_ceil(divisor)
 }
 
 fn run_so_many_seeds(test: &str, generate: fn(u64) -> Profile, seeds: u64, coverage: &[(&str, u64)]) {
@@ -225,8 +245,40 @@ fn invariants_hold_while_a_multi_copy_volume_is_attached() {
 }
 
 #[test]
+fn invariants_hold_while_daemons_restart() {
+    let coverage = [(TAKEOVERS, 300), (DISKLESS_TAKEOVERS, 50), (REPLACEMENTS, 200)];
+    run_so_many_seeds("daemons_restart", restarts::restarting_daemons, share_of_seeds(5), &coverage);
+}
+
+#[test]
+fn invariants_hold_while_the_disk_of_the_primary_fails() {
+    let coverage = [(LEFT_DISKS, 400), (RESYNCED_DISKS, 200)];
+    run_so_many_seeds("primary_fails", restarts::failing_primary_disks, share_of_seeds(5), &coverage);
+}
+
+#[test]
+fn invariants_hold_when_a_pair_is_converted_in_place() {
+    run_so_many_seeds("in_place", restarts::converting_in_place, share_of_seeds(20), &[(CONVERSIONS, 1000)]);
+}
+
+#[test]
+fn promotion_outlasts_one_restart_or_failed_disk() {
+    run_so_many_seeds("promotion_outlasts", restarts::single_fault, share_of_seeds(20), &[]);
+}
+
+#[test]
+fn promotion_does_not_continue_from_a_copy_that_lacks_writes() {
+    for profile in [restarts::power_loss_behind_a_diskless_primary, restarts::lease_lost_without_the_disk] {
+        run_so_many_seeds("lacks_writes", profile, share_of_seeds(50), &[]);
+    }
+}
+
+#[test]
 fn invariants_hold_with_any_mix_of_copies() {
     let coverage = [
+        (TAKEOVERS, 10),
+        (RESYNCED_DISKS, 10),
+        (CONVERSIONS, 2),
         ("requests answered", 10_000),
         ("nodes fenced", 20),
         ("evictions on a Primary", 200),

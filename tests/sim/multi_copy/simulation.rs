@@ -23,6 +23,7 @@ use super::network::{Network, NetworkEvent};
 use super::operator::Operator;
 use super::profile::{Profile, Step};
 use super::replica::{Replica, ReplicaInput};
+use super::restarts::Wait;
 use super::two_node::{QuorumBlock, TwoNodeOperation};
 use crate::clock::Clock;
 use crate::cluster::raft::Store;
@@ -73,6 +74,12 @@ pub(super) enum Scheduled {
         host: HostId,
         start: u64,
         operation: TwoNodeOperation,
+    },
+    /// Incarnation `start` of a daemon checks what it waits for.
+    Wait {
+        host: HostId,
+        start: u64,
+        wait: Wait,
     },
     /// The next step of `promote --alone`.
     Alone {
@@ -209,6 +216,7 @@ impl Simulation {
             Scheduled::PowerSwitch { host, start, call } => self.run_fence_agent(host, start, &call),
             Scheduled::TwoNode { host, start, operation } => self.run_two_node_operation(host, start, operation),
             Scheduled::Alone { host, until } => self.continue_alone(host, until),
+            Scheduled::Wait { host, start, wait } => self.continue_wait(host, start, wait),
             Scheduled::Burst => self.on_burst(),
             Scheduled::ExtraBurst => self.on_extra_burst(),
             Scheduled::Operator => self.run_operator(),
