@@ -14,7 +14,7 @@ use super::profile::Fault::{
 };
 use super::profile::{Features, Metadata, Profile};
 use super::restarts;
-use super::scripts::{DISKLESS, Line, scripted, smaller_and_then_larger_disk_forced};
+use super::scripts::{DISKLESS, Line, regrown_without_the_larger_disk, scripted, smaller_and_then_larger_disk_forced};
 use crate::mutants::MutantCase;
 use crate::rng::Rng;
 
@@ -65,6 +65,7 @@ pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::MonitorSeesRestart, 100, restarts::converting_in_place),
     (Mutant::ChangeOfRulesFreesGrant, 20, restarts::converting_in_place),
     (Mutant::RegainedSpaceNotMarked, 100, smaller_and_then_larger_disk_forced),
+    (Mutant::AddedSpaceNotMarkedForAbsentCopy, 100, regrown_without_the_larger_disk),
     (Mutant::DigestOfFirstSector, 300, |seed| with_automatic_resync(power_losses(seed))),
     (Mutant::HoleQueryWithoutRangeLock, 3000, |seed| with_automatic_resync(power_losses(seed))),
 ];

@@ -190,8 +190,8 @@ impl Simulation {
         let is_idle = |holder: &HostId| self.running(*holder).is_some_and(|it| it.commands.is_empty());
         if let Some(holder) = self.log.holder().filter(is_idle).filter(|_| self.must_resize()) {
             self.count("resize commands");
-            let resize =
-                Command::Resize { volume: 0, sectors: None, assume_peer_has_space: false, assume_clean: false };
+            let assume_peer_has_space = self.profile.grows_without_absent_copies;
+            let resize = Command::Resize { volume: 0, sectors: None, assume_peer_has_space, assume_clean: false };
             self.admin_command(holder, resize);
         }
     }

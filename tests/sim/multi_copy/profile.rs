@@ -202,6 +202,8 @@ pub(crate) struct Profile {
     pub(super) lasting: Option<Lasting>,
     pub(crate) has_automatic_resync: bool,
     pub(crate) fails_without_quorum: bool,
+    /// True if a resize leaves out the copies that have no session.
+    pub(crate) grows_without_absent_copies: bool,
     /// The longest ordinary disk operation of each host.
     pub(crate) disk_latency: Vec<u64>,
     pub(crate) link_latency: u64,
@@ -266,6 +268,15 @@ impl Profile {
     pub(crate) fn changing(seed: u64) -> Self {
         let profile = Self::draw(seed, Features { changes: true, ..Features::default() });
         if Rng::new(seed).fork(2).chance(100) { profile.only_changes() } else { profile.varied() }
+    }
+
+    /// The volume grows while copies are away, and some of those are forced afterwards.
+    pub(crate) fn growing(seed: u64) -> Self {
+        use Fault::{BreakLink, Exclude, Force, Grow, Kill, Move, PowerLoss};
+        let mut rng = Rng::new(seed).fork(2);
+        let profile = Self::draw(seed, Features { changes: true, sites: rng.chance(300), diskless: rng.chance(300) });
+        Self { grows_without_absent_copies: true, duration: 4 * SECOND, ..profile.seeded() }
+            .with_many(&[Grow, Grow, BreakLink, BreakLink, Exclude, Kill, PowerLoss, Move, Force])
     }
 
     /// One or two asynchronous copies in a second site.
@@ -452,6 +463,7 @@ impl Profile {
             duration: rng.spread(200 * MILLISECOND, 3 * SECOND),
             latency_limit: None,
             ends_with_corruption: false,
+            grows_without_absent_copies: Rng::new(seed).fork(265).coin(),
         }
     }
 }

@@ -216,6 +216,12 @@ fn invariants_hold_while_copies_are_added_and_removed() {
 }
 
 #[test]
+fn invariants_hold_while_a_volume_grows_without_some_copies() {
+    let seeds = env_number("SHIMAI_COPIES_SEEDS").unwrap_or(SEEDS).div_ceil(4);
+    run_so_many_seeds("grows_without_some_copies", Profile::growing, seeds, &[("resize commands", 500)]);
+}
+
+#[test]
 fn invariants_hold_with_asynchronous_copies() {
     run_seeds("with_asynchronous_copies", Profile::two_sites, &[("changes of site", 300), ("forced promotions", 100)]);
 }

@@ -69,7 +69,23 @@ pub(super) fn smaller_and_then_larger_disk_forced(seed: u64) -> Profile {
     let mut profile = scripted(seed, Features { changes: true, ..Features::default() }, &lines);
     let end = profile.data_bytes / 4096;
     profile.blocks = (end - 4..end + 16).collect();
-    profile
+    Profile { grows_without_absent_copies: false, ..profile }
+}
+
+/// Host 2 is forced with an image from before a grow, and grows again while host 0 is away with data in the added space.
+pub(super) fn regrown_without_the_larger_disk(seed: u64) -> Profile {
+    let mut profile = smaller_and_then_larger_disk_forced(seed);
+    let force = profile.script.iter().position(|step| step.fault == Fault::Force).expect("the script has one");
+    profile.script.truncate(force + 1);
+    Profile { grows_without_absent_copies: true, ..profile }
+}
+
+#[test]
+fn copy_that_missed_a_force_and_a_grow_loses_its_data_in_the_added_space() {
+    for seed in sample(1..11) {
+        let failure = run(regrown_without_the_larger_disk(seed), false).failure;
+        assert!(failure.is_none(), "seed {seed}: {failure:?}");
+    }
 }
 
 #[test]

@@ -111,8 +111,10 @@ impl Resource {
                 start,
                 stop,
             ),
-            C::Resize { volume, sectors, .. } => {
-                return self.with_copies(|copies, cx| copies.begin_grow(cx, id, VolumeIndex(volume), sectors));
+            C::Resize { volume, sectors, assume_peer_has_space, .. } => {
+                return self.with_copies(|copies, cx| {
+                    copies.begin_grow(cx, id, VolumeIndex(volume), sectors, assume_peer_has_space)
+                });
             }
             C::PauseSync { volume } => self.set_pause(VolumeIndex(volume), true),
             C::ResumeSync { volume } => self.set_pause(VolumeIndex(volume), false),

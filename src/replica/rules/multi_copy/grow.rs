@@ -7,6 +7,9 @@
 //!
 //! Invariant: the Primary grows last, and only if no session has ended meanwhile. So every copy of the in-sync set has room
 //! for every acknowledged write, and a copy that is larger than its Primary may be cut back when its session begins.
+//!
+//! On request, a grow leaves out the copies that are not required and have no session. Such a copy zeroes the added space when
+//! its session begins, unless it has that size from before a forced grant. The space is marked for every copy that may.
 
 use std::time::Duration;
 
@@ -14,16 +17,19 @@ use super::context::Context;
 use super::copy::CopyStage;
 use super::members::names_of;
 use super::messages::{Unexpected, expect_that};
+use super::primary::Stage;
 use super::state::MultiCopyState;
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::model::ids::{CommandId, NodeId};
+use crate::model::mutants::Mutant;
 use crate::model::state::Role;
 use crate::model::time::Instant;
-use crate::model::units::{BLOCK_SECTORS, Sector, SectorRange};
+use crate::model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
 use crate::replica::Resource;
 use crate::replica::action::Action;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::LocalDisk;
 use crate::replica::disk::resize::ZeroWriter;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
@@ -159,31 +165,48 @@ impl MultiCopyState {
         id: CommandId,
         volume: VolumeIndex,
         requested: Option<u64>,
+        may_leave_out: bool,
     ) {
-        if let Err(refusal) = self.require_serving_primary().and_then(|()| self.check_grow(&cx.volumes[volume], volume))
+        let present = (self.members.required | self.copies_at(Stage::Offered)) & self.members.others;
+        let left_out = if may_leave_out { self.members.others - present } else { NodeSet::EMPTY };
+        if let Err(refusal) =
+            self.require_serving_primary().and_then(|()| self.check_grow(&cx.volumes[volume], volume, left_out))
         {
             return cx.out.reply_to_command(id, Err(refusal));
         }
         let stage = GrowStage::Measuring { requested, capacities: Vec::new() };
-        self.volumes[volume].growth.command = Some(Grow { id, awaited: self.members.copies, stage });
+        self.volumes[volume].growth.command = Some(Grow { id, awaited: self.members.copies - left_out, stage });
         self.send_grow(cx, volume, 0);
         if cx.volumes[volume].has_disk() {
             cx.out.actions.push(Action::Measure { volume: volume.0 });
         }
     }
 
-    fn check_grow(&self, local: &Volume, volume: VolumeIndex) -> Result<(), Refusal> {
+    fn check_grow(&self, local: &Volume, volume: VolumeIndex, left_out: NodeSet) -> Result<(), Refusal> {
         self.require_own_copy()?;
         if self.volumes[volume].growth.is_resize_running() || self.volumes[volume].growth.is_size_changing(local) {
             return Err(Refusal::state(StateRefusal::InTransientState, "another resize is in progress; try again"));
         }
-        let behind = self.unsynchronized_copies();
+        let behind = self.unsynchronized_copies() - left_out;
         if behind.is_empty() {
             return Ok(());
         }
         let message = format!("a resize needs every copy, and these are not synchronized: {}", self.list_names(behind));
         Err(Refusal::configuration(ConfigurationRefusal::ResizeDuringResync, message)
             .next(format!("wait-sync {}", self.name)))
+    }
+
+    /// Marks the sectors that the volume has just gained for the copies that may have old data there. The size becomes durable
+    /// only after these bitmap pages.
+    fn mark_added_space(&self, mut disk: LocalDisk<'_>, (start, end): (u64, u64)) {
+        if start >= end || Mutant::AddedSpaceNotMarkedForAbsentCopy.active() {
+            return;
+        }
+        for node in (self.members.unmerged.without(self.node_id) - self.copies_at(Stage::Offered)).iter() {
+            if let Some((bitmap, slot)) = disk.slot_mut(node) {
+                bitmap.set_range(slot, BlockIndex(start / BLOCK_SECTORS), BlockIndex(end.div_ceil(BLOCK_SECTORS)));
+            }
+        }
     }
 
     fn list_names(&self, nodes: NodeSet) -> String {
@@ -253,6 +276,8 @@ impl MultiCopyState {
         if let Some(grow) = growth.command.take() {
             growth.cancel();
             out.reply_to_command(grow.id, result);
+            // A copy cannot tell which others took part, and may have marked the added space for them.
+            self.schedule_clear_bits(out, volume, self.members.others);
             self.note_change(out);
         }
     }
@@ -273,8 +298,10 @@ impl Resource {
         let growth = &mut self.rules.copies_mut().volumes[volume].growth;
         let Some(rest) = growth.unzeroed.take_if(|_| !growth.zeroes.is_busy()) else { return };
         if rest.sectors == 0 {
-            let differs = growth.differs;
-            return self.set_size(volume, rest.end().0, differs);
+            let (differs, before) = (growth.differs, self.volumes[volume].device_sectors);
+            self.set_size(volume, rest.end().0, differs);
+            let disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
+            return self.rules.copies().mark_added_space(disk, (before, rest.end().0));
         }
         let mut disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
         growth.unzeroed = Some(growth.zeroes.submit(&mut self.out, &mut disk, rest));
@@ -336,7 +363,9 @@ impl Resource {
                 let state = &mut self.volumes[volume];
                 let Some(marks) = &mut state.memory_marks else { return self.change_size(volume, sectors, false) };
                 marks.bitmap.resize(sectors.div_ceil(BLOCK_SECTORS), false);
-                state.device_sectors = sectors;
+                let before = std::mem::replace(&mut state.device_sectors, sectors);
+                let disk = state.parts(volume, &mut self.pending, &mut self.ready).disk;
+                self.rules.copies().mark_added_space(disk, (before, sectors));
             }
             GrowStage::Own(_) if self.rules.copies().source_node().is_none() => {
                 self.rules.copies_mut().end_grow(&mut self.out, volume, Err(StateRefusal::IsDiskless.into()))

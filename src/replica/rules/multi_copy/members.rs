@@ -22,6 +22,8 @@ pub(super) struct Members {
     /// The hosts in this node's site.
     pub(super) local: NodeSet,
     pub(super) offline: NodeSet,
+    /// The uncounted copies that may have missed a forced grant. Their disks can have data beyond the volume's end.
+    pub(super) unmerged: NodeSet,
 }
 
 impl Members {
@@ -30,6 +32,11 @@ impl Members {
         let ids_of = |nodes: &BTreeSet<String>| nodes.iter().filter_map(|node| node_id_of(view, node)).collect();
         let local = view.set.hosts.values().filter(|host| own.is_some_and(|own| own.site == host.site));
         let copies = NodeSet(view.set.node_ids());
+        let has_merged = |node: &str| {
+            view.counted.contains(node)
+                || view.generations.oldest.get(node).copied().unwrap_or(0) >= view.generations.merge_number
+        };
+        let unmerged = view.set.copies().filter(|(node, _)| !has_merged(node));
         Self {
             is_listed: node_id_of(view, &settings.node_name) == Some(settings.node_id),
             is_diskless: own.is_some_and(|own| own.is_diskless),
@@ -39,6 +46,7 @@ impl Members {
             required: ids_of(&view.required),
             local: local.filter_map(|host| NodeId::new(host.node_id)).collect(),
             offline: ids_of(&view.offline),
+            unmerged: unmerged.filter_map(|(_, host)| NodeId::new(host.node_id)).collect(),
         }
     }
 
