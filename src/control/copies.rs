@@ -86,6 +86,12 @@ pub struct VerifyStatus {
     pub undecided_kib: u64,
     /// Why the verify ended early, or why its findings were dropped.
     pub error: Option<String>,
+    /// True while the Primary compares earlier findings again, as it does after a move, a resync or a repair.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_rechecking: bool,
+    /// The nodes whose copies have earlier findings that the Primary could not compare again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unchecked: Vec<String>,
 }
 
 impl VerifyStatus {

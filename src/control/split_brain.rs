@@ -102,6 +102,17 @@ impl SplitBrainReport {
         out.truncate(out.trim_end().len());
         out
     }
+
+    /// Renders only the undo snapshots. Each line begins with a line break.
+    pub(crate) fn undo_text(&self, date: fn(u64) -> String) -> String {
+        let mut out = String::new();
+        for volume in self.volumes.iter().filter(|volume| volume.kept.is_some()) {
+            let mut line = |text: String| out.extend(["\n", &text]);
+            line(format!("{}/{}:", self.name, volume.number));
+            volume.write_undo(self, "", date, &mut line);
+        }
+        out
+    }
 }
 
 impl Divergence {
@@ -143,6 +154,18 @@ impl SplitBrainVolume {
             line(format!("  {fact}, generation {}, as last reported{address}", theirs.generation));
             theirs.write_ranges(&format!("{peer} shows them"), &mut line);
         }
+        self.write_undo(report, peer, date, &mut line);
+    }
+
+    /// Writes the undo snapshot and the next command.
+    fn write_undo(
+        &self,
+        report: &SplitBrainReport,
+        peer: &str,
+        date: fn(u64) -> String,
+        line: &mut impl FnMut(String),
+    ) {
+        let SplitBrainReport { name, node_name, .. } = report;
         if let Some(kept) = &self.kept {
             let state = if kept.is_whole { "" } else { ", not complete yet" };
             line(format!(

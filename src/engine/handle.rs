@@ -154,6 +154,8 @@ pub(super) enum Control {
     SizesRecorded { ticket: Ticket, result: Result<(), DiskError> },
     /// A handler has exited.
     HandlerExited { id: HandlerId, exit: Option<u8> },
+    /// The pool has taken a snapshot during this run of `before-resync-target`.
+    PoolImageKept(HandlerId),
     /// A result from the thread that writes undo snapshots.
     SnapshotResults(BatchResults),
     /// Requests the split-brain report.
@@ -193,7 +195,7 @@ pub(super) enum Control {
     /// A request that concerns the next daemon.
     Resume(super::ResumeRequest),
     /// A request to a multi-copy resource.
-    Copies { id: CommandId, request: super::CopyRequest },
+    Copies(super::CopyRequest),
     /// Exit immediately, as in a crash, but wait for the I/O in flight.
     StopNow,
 }
@@ -514,7 +516,7 @@ impl ResourceHandle {
     /// Sends a request to a multi-copy resource. The id is for [`give_up`](Self::give_up).
     pub(crate) fn request_copies(&self, request: super::CopyRequest) -> Result<CommandId, EngineError> {
         let id = self.next_id();
-        self.mailbox.try_send(Control::Copies { id, request })?;
+        self.mailbox.try_send(Control::Copies(request))?;
         Ok(id)
     }
 

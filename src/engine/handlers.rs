@@ -11,9 +11,9 @@ use std::net::SocketAddr;
 
 use tokio::sync::broadcast::Sender;
 
-use super::ResyncHook;
 use super::handle::{Control, ResourceMailbox};
 use super::specification::{HANDLER_TIMEOUT, ResourceSpec};
+use super::{PoolImage, ResyncHook};
 use crate::control::status::events::HandlerCall;
 use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::io::process::{Command, Exit, run};
@@ -64,7 +64,11 @@ pub(super) fn start_handler(
     let name = resource.clone();
     let thread = std::thread::Builder::new().name("handler".to_owned());
     let started = thread.spawn(move || {
-        let exit = match hook.is_none_or(|hook| hook.run(&name, handler)) {
+        let image = hook.map_or(Some(PoolImage::Absent), |hook| hook.run(&name, handler));
+        if image == Some(PoolImage::Kept) {
+            theirs.send_blocking(Control::PoolImageKept(id));
+        }
+        let exit = match image.is_some() {
             true => command.map_or(Some(Exit::Code(0)), |command| run_handler(&name, handler.name(), &command)),
             false => Some(Exit::Code(1)),
         };

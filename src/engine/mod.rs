@@ -63,7 +63,7 @@ pub(crate) use nbd::snapshot_reader::SnapshotExport;
 pub(crate) use resource::{CopyRequest, MultiCopySpec, PeerSpec};
 pub(crate) use resource::{Observation, ObservedVolume, ObserverCallback, SnapshotRequest, StoreNote};
 pub(crate) use resource::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
-pub(crate) use resync_hook::{ResyncEvent, ResyncHook};
+pub(crate) use resync_hook::{PoolImage, ResyncEvent, ResyncHook};
 pub use resync_order::ResyncOrder;
 pub use specification::{BackingPaths, LinkTls, NbdLimits, NbdListen, PeerAddresses, ResourceSpec, UndoSpec};
 pub(crate) use tls_session::fingerprint;

@@ -12,7 +12,14 @@ pub(crate) struct ResyncEvent {
     pub(crate) resource: String,
     pub(crate) has_finished: bool,
     /// Takes a message when the work has succeeded. A resync starts only then.
-    pub(crate) done: mpsc::Sender<()>,
+    pub(crate) done: mpsc::Sender<PoolImage>,
+}
+
+/// Whether the pool keeps an image of the disk during a resync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PoolImage {
+    Kept,
+    Absent,
 }
 
 /// Starts the work for an event, without waiting for it.
@@ -29,11 +36,11 @@ impl ResyncHook {
         }
     }
 
-    /// Runs the hook and blocks. Returns false if the resync must not start.
-    pub(super) fn run(&self, resource: &str, handler: Handler) -> bool {
+    /// Runs the hook and blocks. Returns `None` if the resync must not start.
+    pub(super) fn run(&self, resource: &str, handler: Handler) -> Option<PoolImage> {
         let ((done, result), has_finished) = (mpsc::channel(), handler == Handler::AfterResyncTarget);
         (self.0)(ResyncEvent { resource: resource.to_owned(), has_finished, done });
-        result.recv_timeout(HANDLER_TIMEOUT).is_ok() || has_finished
+        result.recv_timeout(HANDLER_TIMEOUT).ok().or(has_finished.then_some(PoolImage::Absent))
     }
 }
 
@@ -49,8 +56,11 @@ mod tests {
 
     #[test]
     fn failed_hook_prevents_a_resync_but_not_the_handler_after_one() {
-        let run = |hook: ResyncHook| ResyncHook::HANDLERS.map(|handler| hook.run("data", handler));
+        let run = |hook: ResyncHook| ResyncHook::HANDLERS.map(|handler| hook.run("data", handler).is_some());
         assert_eq!(run(ResyncHook(Arc::new(drop::<ResyncEvent>))), [false, true]);
-        assert_eq!(run(ResyncHook(Arc::new(|event: ResyncEvent| event.done.send(()).unwrap()))), [true, true]);
+        assert_eq!(
+            run(ResyncHook(Arc::new(|event: ResyncEvent| event.done.send(PoolImage::Kept).unwrap()))),
+            [true, true]
+        );
     }
 }

@@ -22,6 +22,7 @@ const RECORD_RANGE: Range<usize> = 0xE00..0xE40;
 const MAGIC: u32 = u32::from_be_bytes(*b"SHDR");
 const CHECKSUM_AT: usize = 0x3C;
 const PEER_WAS_PRIMARY: u8 = 1;
+const HAS_RESYNC_IMAGE: u8 = 2;
 
 /// Identifies one disk at one point in time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,6 +53,8 @@ pub(crate) struct DiskRecord {
     pub(crate) differences: DifferenceState,
     /// The peer was the last Primary while differences were known, so applications have seen the peer's version.
     pub(crate) peer_was_primary: bool,
+    /// The undo snapshot only keeps an image during the resync of an asynchronous copy, and is deleted afterwards.
+    pub(crate) has_resync_image: bool,
 }
 
 impl DiskRecord {
@@ -67,10 +70,11 @@ impl DiskRecord {
             2 => DifferenceState::Kept,
             _ => DifferenceState::Found,
         };
-        let peer_was_primary = fields.get_u8() & PEER_WAS_PRIMARY != 0;
+        let flags = fields.get_u8();
+        let (peer_was_primary, has_resync_image) = (flags & PEER_WAS_PRIMARY != 0, flags & HAS_RESYNC_IMAGE != 0);
         let mut version =
             || Some(DiskVersion { id: fields.get_u64(), counter: fields.get_u64() }).filter(|it| it.id != 0);
-        Some(Self { own: version()?, peer: version(), differences, peer_was_primary })
+        Some(Self { own: version()?, peer: version(), differences, peer_was_primary, has_resync_image })
     }
 
     /// Writes the record into an encoded superblock.
@@ -85,7 +89,8 @@ impl DiskRecord {
             DifferenceState::Found => 1,
             DifferenceState::Kept => 2,
         });
-        out.put_u8(if self.peer_was_primary { PEER_WAS_PRIMARY } else { 0 });
+        let flag = |is_set, bit| if is_set { bit } else { 0 };
+        out.put_u8(flag(self.peer_was_primary, PEER_WAS_PRIMARY) | flag(self.has_resync_image, HAS_RESYNC_IMAGE));
         for version in [self.own, self.peer.unwrap_or_default()] {
             out.put_u64(version.id);
             out.put_u64(version.counter);
@@ -124,6 +129,7 @@ mod tests {
                 peer: random.bool().then_some(peer),
                 differences: [DifferenceState::None, DifferenceState::Found, DifferenceState::Kept][random.usize(..3)],
                 peer_was_primary: random.bool(),
+                has_resync_image: random.bool(),
             };
             let mut block = [0xaa; METADATA_BLOCK_BYTES];
             record.encode_into(&mut block);

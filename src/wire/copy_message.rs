@@ -11,7 +11,7 @@ use crate::model::generation_id::GenerationId;
 use crate::model::ids::NodeId;
 use crate::model::state::DiskState;
 
-/// The most ranges in one `ClearBits`, which makes a packet of 64 KiB.
+/// The most ranges in one `ClearBits` or `Findings`, which makes a packet of 64 KiB.
 pub(crate) const CLEAR_RANGES_MAX: usize = 4096;
 
 /// The value of `lag_ms` on the wire if the lag is unknown.
@@ -46,6 +46,12 @@ pub(crate) enum CopyMessage {
     DigestRequest { id: u64, blocks: Range<u64> },
     /// The reply to `DigestRequest`. It is empty if the read failed.
     Digests { id: u64, digests: Bytes },
+    /// Either way, with `Features::COPY_RECOVERY`: a verify of these copies has found differences within these blocks.
+    Findings { copies: u32, ranges: Vec<Range<u64>> },
+    /// Primary to copy, with the same feature: save these blocks in the undo snapshot, because a repair will overwrite them.
+    SaveBlocks { id: u64, blocks: Range<u64> },
+    /// The reply to `SaveBlocks`.
+    BlocksSaved { id: u64, is_ok: bool },
 }
 
 /// A node's role and the durable state of one of its disks.
@@ -110,6 +116,9 @@ impl CopyMessage {
             Self::Grown { .. } => "Grown",
             Self::DigestRequest { .. } => "DigestRequest",
             Self::Digests { .. } => "Digests",
+            Self::Findings { .. } => "Findings",
+            Self::SaveBlocks { .. } => "SaveBlocks",
+            Self::BlocksSaved { .. } => "BlocksSaved",
         }
     }
 
@@ -165,6 +174,20 @@ impl CopyMessage {
                 out.put_u64(*id);
                 out.put_slice(digests);
             }
+            Self::Findings { copies, ranges } => {
+                out.put_u8(24);
+                out.put_u32(*copies);
+                ranges.iter().for_each(|range| put_numbers(out, [range.start, range.end]));
+            }
+            Self::SaveBlocks { id, blocks } => {
+                out.put_u8(25);
+                put_numbers(out, [*id, blocks.start, blocks.end]);
+            }
+            Self::BlocksSaved { id, is_ok } => {
+                out.put_u8(26);
+                out.put_u64(*id);
+                put_flags(out, [*is_ok]);
+            }
         }
     }
 
@@ -176,13 +199,7 @@ impl CopyMessage {
             2 => Self::Accepted,
             3 => Self::Synced,
             4 => Self::Retire { count: body.try_get_u32().ok()?, lacking: body.try_get_u32().ok()? },
-            5 => {
-                let (node, mut ranges) = (node_id(body)?, Vec::new());
-                while !body.is_empty() && ranges.len() < CLEAR_RANGES_MAX {
-                    ranges.push(range(body)?);
-                }
-                Self::ClearBits { node, ranges }
-            }
+            5 => Self::ClearBits { node: node_id(body)?, ranges: ranges(body)? },
             6 => Self::Generation { generation: GenerationId(number(body)?), copies: body.try_get_u32().ok()? },
             7 => Self::RequestBitmap { node: node_id(body)?, blocks: number(body)? },
             8 => Self::Grow { sectors: number(body)? },
@@ -190,6 +207,9 @@ impl CopyMessage {
             10 => Self::DigestRequest { id: number(body)?, blocks: range(body)? },
             11 => Self::Digests { id: number(body)?, digests: std::mem::take(body) },
             16 => Self::LogExtents { extents: body.try_get_u32().ok()?..body.try_get_u32().ok()? },
+            24 => Self::Findings { copies: body.try_get_u32().ok()?, ranges: ranges(body)? },
+            25 => Self::SaveBlocks { id: number(body)?, blocks: range(body)? },
+            26 => Self::BlocksSaved { id: number(body)?, is_ok: flags::<1>(body)?[0] },
             _ => return None,
         })
     }
@@ -273,6 +293,14 @@ fn range(body: &mut Bytes) -> Option<Range<u64>> {
     Some(number(body)?..number(body)?).filter(|range| !range.is_empty())
 }
 
+fn ranges(body: &mut Bytes) -> Option<Vec<Range<u64>>> {
+    let mut ranges = Vec::new();
+    while !body.is_empty() && ranges.len() < CLEAR_RANGES_MAX {
+        ranges.push(range(body)?);
+    }
+    Some(ranges)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -344,6 +372,9 @@ mod tests {
             any::<(u64, u64)>().prop_map(|(sectors, capacity)| M::Grown { sectors, capacity }),
             (any::<u64>(), any_range()).prop_map(|(id, blocks)| M::DigestRequest { id, blocks }),
             any::<(u64, Vec<u8>)>().prop_map(|(id, digests)| M::Digests { id, digests: digests.into() }),
+            (any::<u32>(), vec(any_range(), 0..5)).prop_map(|(copies, ranges)| M::Findings { copies, ranges }),
+            (any::<u64>(), any_range()).prop_map(|(id, blocks)| M::SaveBlocks { id, blocks }),
+            any::<(u64, bool)>().prop_map(|(id, is_ok)| M::BlocksSaved { id, is_ok }),
         ]
     }
 

@@ -74,6 +74,8 @@ impl Features {
     pub const MULTI_COPY: Self = Self(1 << 22);
     /// shimai only, offered by a multi-copy resource: `LogExtents` may be sent.
     pub(crate) const LOG_EXTENTS: Self = Self(1 << 18);
+    /// shimai only, offered by a multi-copy resource: a session may carry `Findings`, `SaveBlocks` and checkpoints.
+    pub(crate) const COPY_RECOVERY: Self = Self(1 << 17);
     /// shimai only: the node allocates no chunks of a thin volume for `Zeroes` that may deallocate.
     pub(crate) const THIN_ZEROES: Self = Self(1 << 21);
     /// The features that shimai offers by default.

@@ -213,6 +213,10 @@ pub struct GrantView {
     pub holder: Option<String>,
     /// True if an operator forced the grant of `epoch`.
     pub is_forced: bool,
+    /// True if a forced grant has ever discarded this node's copy.
+    pub was_discarded: bool,
+    /// True if that grant has caused the last slot merge, so that a disk from before the merge has the discarded writes.
+    pub is_merge_of_discard: bool,
     /// The hosts.
     pub set: CopySet,
     /// The data generations.

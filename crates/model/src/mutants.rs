@@ -280,6 +280,20 @@ pub enum Mutant {
     CutOffPrimaryKeepsRole = 238,
     /// A node offers to take over from a cut-off Primary without reaching any copy.
     HandOverWithoutReach = 239,
+    /// A multi-copy repair overwrites blocks before the other copies have saved them.
+    RepairBeforeBlocksSaved = 270,
+    /// A Primary does not send its findings to the copies.
+    FindingsStayOnPrimary = 271,
+    /// A copy that a forced grant has discarded is resynced without an undo snapshot.
+    DiscardWithoutUndo = 272,
+    /// An asynchronous copy keeps no image during its resync.
+    ResyncWithoutImage = 273,
+    /// A diskless Primary does not mark its writes in the checkpoints that it passes on.
+    DisklessCheckpointsMissWrites = 274,
+    /// A Primary does not pass a new checkpoint on to the copies.
+    CheckpointsStayOnOneCopy = 275,
+    /// The generation of a multi-copy volume does not advance while it is written.
+    GenerationDoesNotAdvance = 276,
     /// A Primary that has lost its disk replies while its copy is still in the in-sync set.
     ReplyWithOwnCopyCounted = 280,
     /// The copies do not mark a write for the Primary's own copy, which lacks it.

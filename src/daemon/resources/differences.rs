@@ -185,10 +185,7 @@ async fn repair(running: &RunningResource, request: &Request, out: &ReplySink) -
         result = result.and(repaired);
     }
     if has_copied && keeps_undo {
-        let hint = format!(
-            "to see what {target} has saved of the overwritten blocks, run there: shimai split-brain show {name}"
-        );
-        out.send(Response::Text(hint)).await;
+        out.send(Response::Text(undo_hint(name, target))).await;
     }
     result
 }
@@ -205,9 +202,8 @@ async fn list(
     for volume in running.volumes(request.volume)? {
         // The marks can be listed without the contents: during a verify, or with a peer that cannot send them.
         let inspected = running.request_difference(volume, DifferenceRequest::Inspect).await;
-        let ranges_max = if request.options.all { RANGES_MAX } else { RANGES_SHOWN };
         let number = status.volumes[volume].number;
-        let Some(differences) = running.differences(ranges_max).await?.swap_remove(volume) else {
+        let Some(differences) = running.differences(ranges_max(request)).await?.swap_remove(volume) else {
             let message = format!("volume {number} is not connected and UpToDate on both nodes");
             let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message);
             return inspected.and(Err(RequestError::Refused(refusal.next(format!("why {name}")))));
@@ -232,6 +228,14 @@ async fn list(
     Ok(())
 }
 
+pub(super) fn ranges_max(request: &Request) -> usize {
+    if request.options.all { RANGES_MAX } else { RANGES_SHOWN }
+}
+
+pub(super) fn undo_hint(name: &str, target: &str) -> String {
+    format!("to see what {target} has saved of the overwritten blocks, run there: shimai split-brain show {name}")
+}
+
 fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
 }
@@ -244,7 +248,13 @@ fn as_text(target: &str, (own, peer): (&str, &str), differences: &Differences) -
     if differences.bytes == 0 {
         return format!("{target}: no blocks are marked as different");
     }
-    let mut text = format!("{target}: {} differ between {own} and {peer}", size(differences.bytes));
+    format!("{target}: {} differ between {own} and {peer}", size(differences.bytes))
+        + &ranges_text(differences, Some((own, peer)))
+}
+
+/// The ranges with their contents, each line after a line break. `pair` names this node and its peer.
+pub(super) fn ranges_text(differences: &Differences, pair: Option<(&str, &str)>) -> String {
+    let mut text = String::new();
     let mut unlisted = differences.bytes;
     for range in &differences.ranges {
         let bytes = range.end - range.start;
@@ -253,8 +263,12 @@ fn as_text(target: &str, (own, peer): (&str, &str), differences: &Differences) -
         let Some(sample) = sample_at(differences, range.start) else { continue };
         let (differing, compared, offset) = (sample.differing_bytes, sample.compared.end - range.start, sample.offset);
         let _ = write!(text, "\n    {differing} of {compared} compared bytes differ; contents at offset {offset}:");
-        let width = own.len().max(peer.len());
-        for (node, bytes) in [(own, &sample.local), (peer, &sample.peer)] {
+        let versions = match pair {
+            Some((own, peer)) => vec![(own, &sample.local), (peer, &sample.peer)],
+            None => sample.copies.iter().map(|(node, bytes)| (node.as_str(), bytes)).collect(),
+        };
+        let width = versions.iter().map(|(node, _)| node.len()).max().unwrap_or(0);
+        for (node, bytes) in versions {
             let _ = write!(text, "\n      {node:width$}  {}", hexadecimal(bytes));
         }
     }
@@ -264,19 +278,32 @@ fn as_text(target: &str, (own, peer): (&str, &str), differences: &Differences) -
     text
 }
 
-fn as_json(status: &ResourceStatus, number: u16, peer: &str, differences: &Differences) -> serde_json::Value {
+pub(super) fn ranges_json(differences: &Differences) -> Vec<serde_json::Value> {
     let ranges = differences.ranges.iter().map(|range| {
         let sample = sample_at(differences, range.start).map(|sample| {
-            json!({
-                "compared_bytes": sample.compared.end - sample.compared.start, "differing_bytes": sample.differing_bytes,
-                "offset": sample.offset, "local": hexadecimal(&sample.local), "peer": hexadecimal(&sample.peer),
-            })
+            let mut value = json!({
+                "compared_bytes": sample.compared.end - sample.compared.start,
+                "differing_bytes": sample.differing_bytes,
+                "offset": sample.offset,
+            });
+            if sample.copies.is_empty() {
+                value["local"] = hexadecimal(&sample.local).into();
+                value["peer"] = hexadecimal(&sample.peer).into();
+            } else {
+                value["copies"] =
+                    sample.copies.iter().map(|(node, bytes)| (node.clone(), hexadecimal(bytes))).collect();
+            }
+            value
         });
         json!({"offset": range.start, "bytes": range.end - range.start, "sample": sample})
     });
+    ranges.collect()
+}
+
+fn as_json(status: &ResourceStatus, number: u16, peer: &str, differences: &Differences) -> serde_json::Value {
     json!({
         "name": status.name, "volume": number, "node_name": status.node_name, "peer_name": peer,
-        "bytes": differences.bytes, "ranges": ranges.collect::<Vec<_>>(),
+        "bytes": differences.bytes, "ranges": ranges_json(differences),
     })
 }
 

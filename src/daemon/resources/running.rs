@@ -512,11 +512,6 @@ impl RunningResource {
         let mut configured = self.configured();
         (configured.used.peers, configured.sent.peers) = (peers.to_vec(), peers.to_vec());
     }
-
-    /// Overwrites the blocks of a volume that the last verify has found to be outvoted.
-    pub(in crate::daemon) async fn repair(&self, volume: usize) -> Result<(), RequestError> {
-        self.command_once(|callback| self.handle.request_copies(CopyRequest::Repair { volume, callback })).await
-    }
 }
 
 /// Returns the index of volume `number`, or of all volumes if it is `None`. An unknown number is an error, so that a

@@ -68,7 +68,10 @@ async fn show(node: &Node, request: &Request, out: &ReplySink) -> Result<(), Req
         for report in reports {
             let name = &report.name;
             let text = match node.find(name).is_some_and(|running| running.is_multi_copy()) {
-                true => format!("{name} has more than two hosts or a quorum, so it has no split brain"),
+                true => {
+                    format!("{name} has more than two hosts or a quorum, so it has no split brain")
+                        + &report.undo_text(date)
+                }
                 false => report.text(date),
             };
             out.send(Response::Text(text)).await;

@@ -75,6 +75,7 @@ impl ResourceLoop {
             Control::SizesRecorded { ticket, result } => {
                 self.events.push_back(Event::Disk { ticket, result: result.map(|()| Bytes::new()) });
             }
+            Control::PoolImageKept(id) => self.resource.note_pool_image(id),
             Control::HandlerExited { id, exit } => self.events.push_back(Event::HandlerEnded { id, exit }),
             Control::SnapshotResults(stored) => {
                 self.events.extend(stored.into_iter().map(|(ticket, result)| Event::Stored {
@@ -133,7 +134,7 @@ impl ResourceLoop {
             }
             Control::StopGracefully(callback) => self.begin_stop(callback),
             Control::Resume(request) => self.on_resume_request(request),
-            Control::Copies { id, request } => self.on_copy_request(id, request),
+            Control::Copies(request) => self.on_copy_request(request),
             Control::StopNow => self.shutdown.end_now(),
         }
     }

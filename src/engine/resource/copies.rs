@@ -7,7 +7,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::ResourceLoop;
-use super::shutdown::stopping_refusal;
 use crate::control::copies::CopyStatus;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::ResourceStatus;
@@ -15,7 +14,6 @@ use crate::engine::handle::ReplyCallback;
 use crate::engine::specification::PeerAddresses;
 use crate::engine::{ResyncHook, handlers};
 use crate::model::copies::{CopyReport, GrantView};
-use crate::model::ids::CommandId;
 use crate::model::time::Instant;
 use crate::replica::action::Action;
 use crate::replica::digests::Digests;
@@ -52,8 +50,6 @@ pub(crate) enum CopyRequest {
     View(Box<GrantView>),
     /// Adds the peers that are new, and gives the others their options. A peer leaves with the view that omits it.
     SetPeers { peers: Vec<PeerSpec>, fails_without_quorum: bool, callback: ReplyCallback },
-    /// Overwrites the outvoted blocks of the last verify.
-    Repair { volume: usize, callback: ReplyCallback },
     /// Asks for the state of the copies. The reply of a two-copy resource is `None`.
     Status(Box<dyn FnOnce(Option<CopyStatus>) + Send>),
     /// Runs this command as the `quorum-lost` handler.
@@ -75,7 +71,7 @@ pub(super) fn new_replica(settings: &Settings, multi_copy: Option<&MultiCopySpec
 }
 
 impl ResourceLoop {
-    pub(super) fn on_copy_request(&mut self, id: CommandId, request: CopyRequest) {
+    pub(super) fn on_copy_request(&mut self, request: CopyRequest) {
         // The request must not overtake earlier events.
         self.handle_events();
         match request {
@@ -88,13 +84,6 @@ impl ResourceLoop {
                     replica.set_fails_without_quorum(now, fails_without_quorum, actions)
                 });
                 callback(self.set_peers(&peers));
-            }
-            CopyRequest::Repair { callback, .. } if !self.shutdown.is_running() => {
-                callback(Err(stopping_refusal()));
-            }
-            CopyRequest::Repair { volume, callback } => {
-                self.callbacks.insert(id, callback);
-                self.call_replica(|replica, now, actions| replica.handle_repair(now, id, volume, actions));
             }
             CopyRequest::Status(callback) => callback(self.resource.copy_status(self.now)),
             CopyRequest::QuorumLost(command) => {

@@ -55,7 +55,7 @@ impl ResourceLoop {
 
     /// Reports the findings of a multi-copy resource, unless a verify is running.
     pub(super) fn report_findings(&mut self, status: &CopyStatus) {
-        if !status.verify.iter().any(|verify| verify.is_running) {
+        if !status.verify.iter().any(|verify| verify.is_running || verify.is_rechecking) {
             self.report_difference_bytes(status.verify.iter().map(|verify| verify.differing_kib() * 1024).sum());
         }
     }

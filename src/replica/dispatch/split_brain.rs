@@ -54,7 +54,7 @@ impl Resource {
         call: impl FnOnce(&mut Snapshots, &mut Context<'_>) -> Outcome,
     ) {
         match self.with_snapshots(volume, call) {
-            Outcome::Continue => {}
+            Outcome::Continue | Outcome::Proceed(_, Purpose::Polled(_)) => {}
             Outcome::Proceed(peer, Purpose::Resync) => {
                 if self.view(volume, peer).conn == ConnectionState::WfBitMapT {
                     self.on_undo_data_saved(volume, peer);

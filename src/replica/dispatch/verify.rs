@@ -277,6 +277,9 @@ impl Resource {
     #[must_use]
     pub fn differences(&self, volume: usize, ranges_max: usize) -> Option<Differences> {
         let volume = VolumeIndex(volume);
+        if let Some(findings) = self.rules.findings(&self.volumes[volume], volume, ranges_max) {
+            return Some(findings);
+        }
         let peer = self.sole_peer().filter(|peer| {
             self.peers[*peer]
                 .verify_facts(self.view(volume, *peer), &self.volumes[volume], volume, *peer)

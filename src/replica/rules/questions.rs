@@ -6,6 +6,7 @@ use crate::model::ids::NodeId;
 use crate::model::member::Incarnation;
 use crate::model::state::Role;
 use crate::model::time::Instant;
+use crate::replica::Differences;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::lease::state::LeaseState;
 use crate::replica::output::Output;
@@ -67,7 +68,7 @@ impl Rules {
     pub(in crate::replica) fn features(&self) -> Features {
         match self {
             Self::Pair(_) => Features::NONE,
-            Self::MultiCopy(_) => Features::MULTI_COPY.with(Features::LOG_EXTENTS),
+            Self::MultiCopy(_) => Features::MULTI_COPY.with(Features::LOG_EXTENTS).with(Features::COPY_RECOVERY),
         }
     }
 
@@ -194,6 +195,19 @@ impl Rules {
         match self {
             Self::Pair(_) => None,
             Self::MultiCopy(copies) => Some(copies.verify_condition(volume)),
+        }
+    }
+
+    /// The findings of such a verify.
+    pub(in crate::replica) fn findings(
+        &self,
+        local: &Volume,
+        volume: VolumeIndex,
+        ranges_max: usize,
+    ) -> Option<Differences> {
+        match self {
+            Self::Pair(_) => None,
+            Self::MultiCopy(copies) => copies.differences(local, volume, ranges_max),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Passes each command, packet and step that the two sets of rules handle differently to the set of this resource.
 
 use super::Rules;
+use super::multi_copy::commands::needs_serving_primary;
 use super::pair::verify::differences::DifferenceRequest;
 use crate::control::refusal::StateRefusal;
 use crate::model::ids::{CommandId, HandlerId};
@@ -264,7 +265,17 @@ impl Resource {
         let volume = VolumeIndex(volume);
         self.out.now = now;
         std::mem::swap(&mut self.out.actions, actions);
+        if self.is_multi_copy() {
+            self.connection.wake_progress(now, &self.peers);
+        }
         match (self.sole_peer(), request) {
+            (_, DifferenceRequest::Inspect) if self.is_multi_copy() => {
+                self.with_copies(|copies, cx| copies.begin_inspection(cx, id, volume))
+            }
+            (_, DifferenceRequest::RepairCopies { from, keeps_undo }) => match self.rules {
+                Rules::Pair(_) => self.out.reply_to_command(id, Err(needs_serving_primary(&self.settings.name, None))),
+                Rules::MultiCopy(ref mut copies) => copies.begin_repair(&mut self.out, id, volume, from, keeps_undo),
+            },
             (None, _) if self.is_multi_copy() => self.refuse_two_copy_command(id, "verify"),
             (None, _) => self.out.reply_to_command(id, Err(StateRefusal::NoNetConfig.into())),
             (Some(_), DifferenceRequest::WaitForVerify) => self.volumes[volume].verify.add_waiter(id),

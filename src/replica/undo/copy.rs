@@ -15,12 +15,14 @@
 //! with its contents at the time of the snapshot.
 
 use std::collections::VecDeque;
+use std::ops::Range;
+use std::task::Poll;
 
 use bytes::Bytes;
 
 use super::context::{Context, Outcome};
 use super::snapshot::{Snapshots, StoreOperation};
-use super::store::StoreStep;
+use super::store::{StoreError, StoreStep};
 use crate::bitmap::Bitmap;
 use crate::model::ids::Ticket;
 use crate::model::mutants::Mutant;
@@ -141,7 +143,7 @@ impl Copies {
     }
 
     /// Takes the next queued run if the limit allows: its first and end block, and its byte range on the disk.
-    fn begin_next(&mut self) -> Option<(u64, u64, std::ops::Range<u64>)> {
+    fn begin_next(&mut self) -> Option<(u64, u64, Range<u64>)> {
         if self.in_flight >= BLOCKS_IN_FLIGHT_MAX {
             return None;
         }
@@ -215,6 +217,30 @@ impl Snapshots {
         live.copies.request(first, end);
         live.held.push(HeldWrite { ticket, operation, first, end, unchanged: Vec::new() });
         None
+    }
+
+    /// Saves blocks in the complete snapshot ahead of the write that will change them.
+    pub(in crate::replica) fn poll_save(
+        &mut self,
+        context: &mut Context<'_>,
+        blocks: Range<u64>,
+    ) -> Poll<Result<(), StoreError>> {
+        let Some(live) = self.live.as_mut() else { return Poll::Ready(Err(self.take_failure())) };
+        if live.copies.has_all(blocks.start, blocks.end) {
+            return Poll::Ready(Ok(()));
+        }
+        live.copies.request(blocks.start, blocks.end);
+        live.wanted = blocks;
+        self.start_copies(context);
+        Poll::Pending
+    }
+
+    /// True if the complete snapshot's image has the present contents of these blocks.
+    pub(in crate::replica) fn is_unchanged(&self, blocks: &Range<u64>) -> bool {
+        self.live.as_ref().map(|live| &live.copies.bits).is_some_and(|bits| {
+            blocks.end <= bits.blocks()
+                && bits.next_set(REQUESTED, BlockIndex(blocks.start)).is_none_or(|it| it.0 >= blocks.end)
+        })
     }
 
     /// Issues writes that were held, unless the volume's present snapshot must hold them too.
@@ -322,7 +348,7 @@ impl Snapshots {
         let mut changed: Vec<(u64, u64)> = Vec::new();
         for (block, old) in (first..end).zip(payload.chunks(BLOCK_BYTES as usize)) {
             let touches = |held: &&mut HeldWrite| (held.first..held.end).contains(&block);
-            if live.held.iter().any(|held| !held.leaves_unchanged(block, old)) {
+            if live.wanted.contains(&block) || live.held.iter().any(|held| !held.leaves_unchanged(block, old)) {
                 match changed.last_mut().filter(|(_, end)| *end == block) {
                     Some((_, end)) => *end += 1,
                     None => changed.push((block, block + 1)),

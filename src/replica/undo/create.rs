@@ -1,11 +1,14 @@
 //! Creates an undo snapshot: opens its store, copies the differing blocks, and seals it. `snapshot` shows the stages.
 
+use std::task::Poll;
+
 use super::context::{Context, Outcome};
 use super::copy::{Copies, RUN_BLOCKS_MAX};
 use super::snapshot::{DiskMark, Live, SnapshotFacts, Snapshots, StoreOperation, WriteQueue};
-use super::store::StoreStep;
+use super::store::{StoreError, StoreStep};
 use crate::generation::{Strategy, Tuple};
 use crate::model::generation_id::GenerationId;
+use crate::model::ids::NodeId;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::units::BlockIndex;
 use crate::replica::action::{Area, DiskOperation, LogLevel};
@@ -37,6 +40,9 @@ pub(in crate::replica) enum Purpose {
     OnlineResync,
     /// An online repair. The marked blocks are copied beforehand, and the repair fails if they cannot be.
     Repair,
+    /// Work that polls [`Snapshots::poll_creation`], and drops the draft if it ends. The blocks that are marked for the
+    /// node are copied beforehand.
+    Polled(Option<NodeId>),
 }
 
 /// The description of a snapshot to create.
@@ -103,7 +109,7 @@ impl Draft {
     /// Requests their copies if the stage allows; otherwise the write waits for the seal.
     pub(super) fn must_hold(&mut self, first: u64, end: u64) -> bool {
         match self.stage {
-            _ if self.purpose != Purpose::Repair => false,
+            _ if matches!(self.purpose, Purpose::Resync | Purpose::OnlineResync) => false,
             Stage::Opening => false,
             Stage::Draining => true,
             Stage::Copying(_) => {
@@ -119,6 +125,7 @@ impl Draft {
             Purpose::Resync => progress.conn == ConnectionState::WfBitMapT,
             Purpose::OnlineResync => matches!(progress.conn, ConnectionState::WfSyncUuid | ConnectionState::Behind),
             Purpose::Repair => progress.repair_waits,
+            Purpose::Polled(_) => true,
         }
     }
 
@@ -136,14 +143,17 @@ impl Draft {
     /// Requests copies of more differing blocks, and moves on to `Finishing` once all are requested.
     fn copy_from(&mut self, context: &Context<'_>, mut cursor: u64) {
         let (Some(disk), Some(source)) = (context.disk.attached.as_ref(), context.source) else { return };
-        let slot = disk.slot(source.node_id.index());
+
         let differing = match self.purpose {
             Purpose::OnlineResync => [None, None],
+            Purpose::Polled(node) => [node.and_then(|node| Some((&disk.bitmap, disk.try_slot(node.index())?))), None],
             _ if self.is_invalidated => [disk.before_invalidation.as_ref().map(|before| (before, 0)), None],
             // Either bitmap may also cover the extents of a crash or an added area. Copying on write needs space only for
             // the blocks that the resync changes.
             Purpose::Resync if self.is_for_differences => [None, None],
-            Purpose::Resync | Purpose::Repair => [Some((&disk.bitmap, slot)), source.bitmap.map(|bits| (bits, 0))],
+            Purpose::Resync | Purpose::Repair => {
+                [Some((&disk.bitmap, disk.slot(source.node_id.index()))), source.bitmap.map(|bits| (bits, 0))]
+            }
         };
         // The next run of blocks that is set in either bitmap.
         let next = |cursor: u64| {
@@ -207,6 +217,7 @@ impl Snapshots {
         };
         self.drop_draft(context);
         self.last_number += 1;
+        self.failure = None;
         let (number, stage, copies) = (self.last_number, Stage::Opening, Copies::new(sectors));
         self.draft = Some(Draft {
             number,
@@ -228,6 +239,14 @@ impl Snapshots {
             ),
         );
         context.store(number, StoreStep::Begin, StoreOperation::Begin(facts));
+    }
+
+    /// The result of the last [`Self::create`].
+    pub(in crate::replica) fn poll_creation(&mut self) -> Poll<Result<(), StoreError>> {
+        if self.draft.is_some() {
+            return Poll::Pending;
+        }
+        Poll::Ready(if self.live_mut(self.last_number).is_some() { Ok(()) } else { Err(self.take_failure()) })
     }
 
     pub(super) fn on_opened(&mut self, number: u64) {
@@ -294,6 +313,11 @@ impl Snapshots {
     pub(super) fn fail_draft(&mut self, context: &mut Context<'_>, reason: &str) -> Outcome {
         let Some(draft) = self.draft.as_ref() else { return Outcome::Continue };
         let (peer, purpose, is_required) = (draft.peer, draft.purpose, draft.is_required());
+        if let Purpose::Polled(_) = purpose {
+            self.failure = Some(StoreError(reason.to_owned()));
+            self.drop_draft(context);
+            return Outcome::Continue;
+        }
         if purpose == Purpose::Repair {
             self.drop_draft(context);
             return Outcome::FailRepair(reason.to_owned());
@@ -332,7 +356,7 @@ impl Snapshots {
         Outcome::Proceed(peer, purpose)
     }
 
-    fn drop_draft(&mut self, context: &mut Context<'_>) {
+    pub(in crate::replica) fn drop_draft(&mut self, context: &mut Context<'_>) {
         if let Some(draft) = self.draft.take() {
             context.remove_store(draft.number);
             self.resubmit(context, draft.held);

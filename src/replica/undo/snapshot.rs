@@ -24,12 +24,14 @@
 //!
 //! `engine` owns the files and their format, and the rules choose the losing node.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::context::Context;
 use super::copy::{Copies, HeldWrite};
 use super::create::Draft;
-use super::store::StoreStep;
+use super::store::{StoreError, StoreStep};
 use crate::metadata::superblock::Superblock;
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::Ticket;
@@ -138,11 +140,23 @@ pub(super) struct Live {
     writing: Option<DiskMark>,
     pub(super) copies: Copies,
     pub(super) held: Vec<HeldWrite>,
+    /// The blocks that are saved although no write changes them yet.
+    pub(super) wanted: Range<u64>,
 }
 
 impl Live {
     pub(super) fn new(number: u64, sectors: u64, (marks, on_disk): (Vec<DiskMark>, DiskMark), copies: Copies) -> Self {
-        Self { number, sectors, marks, is_marking: false, on_disk, writing: None, copies, held: Vec::new() }
+        Self {
+            number,
+            sectors,
+            marks,
+            is_marking: false,
+            on_disk,
+            writing: None,
+            copies,
+            held: Vec::new(),
+            wanted: 0..0,
+        }
     }
 }
 
@@ -162,12 +176,18 @@ pub(in crate::replica) struct Snapshots {
     pub(super) draft: Option<Draft>,
     pub(super) live: Option<Live>,
     pub(super) removal: Option<Removal>,
+    /// Why the last snapshot could not be made, or was abandoned.
+    pub(super) failure: Option<StoreError>,
 }
 
 impl Snapshots {
     /// True if a finished snapshot saves each block before its first change.
     pub(in crate::replica) fn has_live(&self) -> bool {
         self.live.is_some()
+    }
+
+    pub(super) fn take_failure(&mut self) -> StoreError {
+        self.failure.take().unwrap_or_else(|| StoreError("the undo snapshot was deleted".into()))
     }
 
     /// Makes new snapshots get numbers above `number`.
@@ -273,6 +293,7 @@ impl Snapshots {
             live.number
         );
         context.out.log(LogLevel::Error, message);
+        self.failure = Some(StoreError(reason.to_owned()));
         self.remove(context);
     }
 

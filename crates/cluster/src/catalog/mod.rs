@@ -81,7 +81,9 @@ pub use node_choice::crowded_zone;
 pub use placement::{check_configuration, check_site_is_allowed};
 pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
 pub use resources::{address_service, check_volumes_are_kept, mount_service, volume_service};
-pub use resync_snapshots::{begin_resync_snapshot, due_resync_snapshot, finish_resync, has_resync_to_finish};
+pub use resync_snapshots::{
+    begin_resync_snapshot, due_resync_snapshot, finish_resync, has_resync_snapshot, has_resync_to_finish,
+};
 pub use schedules::{
     changed_schedule, claim_job, claimed_by, delete_schedule, finish_job, job_name, job_runner, new_schedule, next_job,
     set_schedule,

@@ -27,13 +27,24 @@ pub(super) fn is_resync_snapshot(volume: &Volume, name: &str) -> bool {
 /// The name of the snapshot that `node` has to take before a resync, if any.
 #[must_use]
 pub fn due_resync_snapshot(state: &ClusterState, volume: &str, node: &str) -> Option<String> {
+    resync_snapshot_name(state, volume, node)
+        .filter(|name| !name.starts_with(FORCE_PREFIX) || !has_resync_snapshot(state, volume, node))
+}
+
+/// Whether `node` has finished the snapshot that its next resync needs.
+#[must_use]
+pub fn has_resync_snapshot(state: &ClusterState, volume: &str, node: &str) -> bool {
+    let snapshot = resync_snapshot_name(state, volume, node)
+        .and_then(|name| state.catalog().volumes.get(volume)?.snapshots.get(&name));
+    snapshot.is_some_and(|it| it.parts.values().all(|part| part.is_ready))
+}
+
+fn resync_snapshot_name(state: &ClusterState, volume: &str, node: &str) -> Option<String> {
     let (set, record) = copy_set(state, volume).zip(state.grants.record(volume))?;
     let entry = state.catalog().volumes.get(volume)?;
     let copy = entry.copies.get(node).filter(|copy| copy.disk.pool.is_some())?;
     if let Some(forced) = record.forced.iter().rfind(|it| it.epoch > copy.forced_epoch && it.lost.contains(node)) {
-        let name = format!("{FORCE_PREFIX}{}-{node}", forced.epoch);
-        return (!entry.snapshots.get(&name).is_some_and(|it| it.parts.values().all(|part| part.is_ready)))
-            .then_some(name);
+        return Some(format!("{FORCE_PREFIX}{}-{node}", forced.epoch));
     }
     let serving = record.holder.as_ref().and_then(|holder| set.site_of(&holder.node)).unwrap_or(set.site);
     (set.site_of(node)? != serving).then(|| [RESYNC_PREFIX, node].concat())

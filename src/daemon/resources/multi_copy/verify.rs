@@ -13,10 +13,12 @@ use crate::control::split_brain::size;
 use crate::control::{Request, Response};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::resources::differences::Subcommand;
+use crate::daemon::resources::differences::{Subcommand, ranges_json, ranges_max, ranges_text, undo_hint};
 use crate::daemon::resources::running::RunningResource;
+use crate::model::ids::NodeId;
 use crate::replica::event::Command;
 use crate::replica::refusal::Refusal;
+use crate::replica::{DifferenceRequest, Differences};
 use crate::watch::copies::findings;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -47,10 +49,10 @@ pub(in crate::daemon) async fn run_subcommand(
         let volume = Volume { running, index, number: resource.volumes[index].number.0 };
         result = result.and(match subcommand {
             Subcommand::VerifyAndWait => volume.verify(request, out).await,
-            Subcommand::List if request.options.json => volume.findings().await.map(|found| {
-                listed.push(as_json(name, own, volume.number, found.as_ref()));
+            Subcommand::List if request.options.json => volume.inspect(request).await.map(|(found, differences)| {
+                listed.push(as_json(name, own, volume.number, &found, &differences));
             }),
-            Subcommand::List => volume.list(out).await,
+            Subcommand::List => volume.list(request, out).await,
             Subcommand::Repair => volume.repair(request, out).await,
         });
     }
@@ -65,14 +67,15 @@ async fn copy_status(running: &RunningResource) -> Result<CopyStatus, RequestErr
     Ok(running.copy_status().await?.unwrap_or_default())
 }
 
-fn as_json(name: &str, own: &str, number: u16, found: Option<&VerifyStatus>) -> Value {
-    let found = found.cloned().unwrap_or_default();
+fn as_json(name: &str, own: &str, number: u16, found: &VerifyStatus, differences: &Differences) -> Value {
     let outvoted: serde_json::Map<String, Value> =
         found.outvoted_kib.iter().map(|(node, kib)| (node.clone(), json!(kib * 1024))).collect();
     json!({
         "name": name, "volume": number, "node_name": own, "compared": found.compared,
         "bytes": found.differing_kib() * 1024,
         "outvoted_bytes": outvoted, "undecided_bytes": found.undecided_kib * 1024,
+        "unchecked": found.unchecked,
+        "ranges": ranges_json(differences),
     })
 }
 
@@ -103,7 +106,7 @@ impl Volume<'_> {
         out.set_waiting_for(message.clone());
         let found = loop {
             match self.findings().await? {
-                Some(verify) if verify.is_running => {
+                Some(verify) if verify.is_running || verify.is_rechecking => {
                     let (sentence, percent) = (message.clone(), Some(f64::from(verify.done_percent)));
                     out.send(Response::Progress { sentence, percent, rate_bytes_per_s: None, seconds_left: None })
                         .await;
@@ -128,38 +131,86 @@ impl Volume<'_> {
         Ok(())
     }
 
-    async fn list(&self, out: &ReplySink) -> Result<(), RequestError> {
-        let target = self.target();
-        let mut lines: Vec<String> =
-            self.findings().await?.iter().flat_map(findings).map(|fact| format!("{target}: {fact}")).collect();
-        lines.push(match lines.is_empty() {
-            true => format!("{target}: no blocks are marked as different"),
-            false => format!("next: shimai repair {target}"),
+    /// The findings, once the Primary has compared earlier ones again.
+    async fn rechecked_findings(&self) -> Result<VerifyStatus, RequestError> {
+        loop {
+            match self.findings().await?.unwrap_or_default() {
+                found if found.is_rechecking => tokio::time::sleep(POLL_INTERVAL).await,
+                found => return Ok(found),
+            }
+        }
+    }
+
+    async fn inspect(&self, request: &Request) -> Result<(VerifyStatus, Differences), RequestError> {
+        let found = self.rechecked_findings().await?;
+        self.running.request_difference(self.index, DifferenceRequest::Inspect).await?;
+        Ok((found, self.running.differences(ranges_max(request)).await?.swap_remove(self.index).unwrap_or_default()))
+    }
+
+    fn unchecked_notice(&self, found: &VerifyStatus) -> Option<String> {
+        let (target, nodes) = (self.target(), found.unchecked.join(", "));
+        (!nodes.is_empty() && !found.is_running).then(|| {
+            format!("{target}: an earlier verify found differences, which could not be compared again on: {nodes}")
+        })
+    }
+
+    async fn list(&self, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+        let (target, (found, differences)) = (self.target(), self.inspect(request).await?);
+        let mut lines: Vec<String> = findings(&found).iter().map(|fact| format!("{target}: {fact}")).collect();
+        lines.extend(ranges_text(&differences, None).lines().skip(1).map(str::to_owned));
+        lines.extend(self.unchecked_notice(&found));
+        lines.push(match (found.differing_kib(), found.undecided_kib) {
+            _ if lines.is_empty() => format!("{target}: no blocks are marked as different"),
+            (0, _) => format!("next: shimai why {}", self.running.name()),
+            (_, 0) => format!("next: shimai repair {target}    (add --from NODE if the majority is wrong)"),
+            _ => format!("next: shimai repair {target} --from NODE    (NODE has the right data)"),
         });
         out.send(Response::Text(lines.join("\n"))).await;
         Ok(())
     }
 
+    async fn node_id(&self, node: &str) -> Result<NodeId, RequestError> {
+        let status = self.running.status().await?;
+        let peer = status.peers.iter().find(|peer| peer.name == node).map(|peer| peer.node_id);
+        let id = peer.or((status.node_name == node).then_some(status.node_id)).and_then(NodeId::new);
+        id.ok_or_else(|| {
+            refusal(format!("{node} is not a node of {}", status.name), format!("differences {}", self.target()))
+        })
+    }
+
     async fn repair(&self, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
-        let target = self.target();
-        if request.options.keep.is_some() {
-            let message = format!(
-                "the majority of the copies decides the repair of {target}, so it takes no --from; to discard a whole \
-                 copy, run `shimai invalidate` on its node"
-            );
-            return Err(refusal(message, format!("repair {target}")));
-        }
-        let before = self.findings().await?.unwrap_or_default();
+        let (name, target, source) = (self.running.name(), self.target(), request.options.keep.as_deref());
+        let from = match source {
+            Some(node) => Some(self.node_id(node).await?),
+            None => None,
+        };
+        out.set_waiting_for(format!("the repair of {target}"));
+        let before = self.rechecked_findings().await?;
         if findings(&before).is_empty() && !before.is_running {
+            if let Some(notice) = self.unchecked_notice(&before) {
+                return Err(refusal(notice, format!("why {name}")));
+            }
             out.send(Response::Text(format!("{target}: no blocks are marked as different"))).await;
             return Ok(());
         }
-        out.set_waiting_for(format!("the repair of {target}"));
-        self.running.repair(self.index).await?;
-        for (node, kib) in before.outvoted_kib.iter().filter(|(_, kib)| **kib > 0) {
-            let amount = size(kib * 1024);
-            out.send(Response::Text(format!("{target}: repaired {amount} on {node} from the majority"))).await;
+        let bytes = self.running.differences(0).await?.swap_remove(self.index).map_or(0, |it| it.bytes);
+        let keeps_undo = !request.options.no_undo && self.running.resource().options.split_brain_undo;
+        self.running.request_difference(self.index, DifferenceRequest::RepairCopies { from, keeps_undo }).await?;
+        let mut lines = Vec::new();
+        if let Some(source) = source {
+            lines.push(format!("{target}: copied {} from {source} to the other copies", size(bytes)));
+        } else {
+            for (node, kib) in &before.outvoted_kib {
+                let amount = size(kib * 1024);
+                lines.push(format!("{target}: repaired {amount} on {node} from the majority"));
+            }
         }
+        let overrules = source.is_some_and(|it| before.undecided_kib > 0 || before.outvoted_kib.contains_key(it));
+        let has_saved = |node: &&String| {
+            keeps_undo && Some(node.as_str()) != source && (overrules || before.outvoted_kib.contains_key(*node))
+        };
+        lines.extend(before.compared.iter().filter(has_saved).map(|node| undo_hint(name, node)));
+        out.send(Response::Text(lines.join("\n"))).await;
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ use crate::cluster::catalog::{self, CatalogError, Disk, DiskId, Edit};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::PoolStorage;
-use crate::engine::{ResyncEvent, ResyncHook};
+use crate::engine::{PoolImage, ResyncEvent, ResyncHook};
 use crate::io::random::random_u64;
 use crate::io::task::spawn;
 use crate::manager::Manager;
@@ -24,11 +24,19 @@ pub(in crate::daemon) fn resync_hook(node: &Arc<Node>) -> ResyncHook {
         let _context = runtime.enter();
         spawn(async move {
             match perform_resync_handler(&node, resource.clone(), has_finished).await {
-                Ok(()) => _ = done.send(()),
+                Ok(()) => _ = done.send(pool_image(&node, &resource)),
                 Err(error) => tracing::warn!(resource, "{error}"),
             }
         });
     }))
+}
+
+/// Whether the pool has the snapshot that the coming resync needs. Otherwise the replica makes an undo snapshot.
+fn pool_image(node: &Node, volume: &str) -> PoolImage {
+    let is_kept = node
+        .try_manager()
+        .is_some_and(|manager| catalog::has_resync_snapshot(&manager.consensus().latest(), volume, node.name()));
+    if is_kept { PoolImage::Kept } else { PoolImage::Absent }
 }
 
 /// Does the work of the hook, and of `volume resync-snapshot`, which the definitions of release 0.2.0 run as a handler.

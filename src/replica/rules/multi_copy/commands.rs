@@ -156,6 +156,7 @@ impl Resource {
 
     pub(in crate::replica) fn cancel_multi_copy_command(&mut self, id: CommandId) {
         self.commands.cancel(id);
+        self.rules.copies_mut().volumes.iter_mut().for_each(|volume| volume.verify.cancel_repair(id));
         self.rules
             .copies_mut()
             .volumes
@@ -241,7 +242,7 @@ impl Resource {
 }
 
 /// The refusal of a command on a node that does not serve the resource `name`. `holder` is another node that does.
-pub(super) fn needs_serving_primary(name: &str, holder: Option<&str>) -> Refusal {
+pub(in crate::replica) fn needs_serving_primary(name: &str, holder: Option<&str>) -> Refusal {
     let message = match holder {
         Some(holder) => format!("this command runs on the Primary of {name}, which is {holder}"),
         None => format!("this command needs a Primary that serves {name} under the cluster manager"),

@@ -13,6 +13,7 @@ use crate::replica::lease::state::LeaseState;
 use crate::replica::output::Output;
 use crate::replica::peer::Peers;
 use crate::replica::range_locks::ReadyQueue;
+use crate::replica::undo::state::UndoState;
 use crate::replica::volume::Volumes;
 use crate::wire::copy_message::CopyMessage;
 use crate::wire::extension::Extension;
@@ -27,6 +28,7 @@ pub(in crate::replica) struct Context<'a> {
     pub(super) lease: &'a mut LeaseState,
     pub(super) pending: &'a mut KeyedSlab<Ticket, Ticketed>,
     pub(super) ready: &'a mut ReadyQueue,
+    pub(super) undo: &'a mut UndoState,
 }
 
 impl Context<'_> {
@@ -46,7 +48,7 @@ impl Resource {
         &mut self,
         call: impl FnOnce(&mut MultiCopyState, &mut Context<'_>) -> T,
     ) -> T {
-        let Self { role, out, volumes, peers, lease, pending, ready, rules, .. } = self;
-        call(rules.copies_mut(), &mut Context { role: *role, out, volumes, peers, lease, pending, ready })
+        let Self { role, out, volumes, peers, lease, pending, ready, undo, rules, .. } = self;
+        call(rules.copies_mut(), &mut Context { role: *role, out, volumes, peers, lease, pending, ready, undo })
     }
 }

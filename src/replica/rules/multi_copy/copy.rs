@@ -1,7 +1,7 @@
 //! A copy's side of a session. It checks the epoch and its own disk, and otherwise does what the Primary has decided.
 //!
 //! ```text
-//! BeginSession ─▶ (Handler) ─▶ Sizing ─▶ Committing ─ Accepted ─▶ Exchanging ─▶ (Marking ─▶ Resyncing)
+//! BeginSession ─▶ (Handler) ─▶ (Saving) ─▶ Sizing ─▶ Committing ─ Accepted ─▶ Exchanging ─▶ (Marking ─▶ Resyncing)
 //!              ─▶ (Draining ─▶ Finishing) ─ Synced ─▶ Synchronized
 //! ```
 //!
@@ -9,12 +9,15 @@
 //! can still reach the disk. Before `Accepted`, the disk is flushed, its activity log counts, and it is Inconsistent unless
 //! it is required. Before the first block of a resync, all blocks of it are durably marked in all slots.
 
+use std::task::Poll;
+
 use super::context::Context;
 use super::exchange::Incoming;
 use super::link::is_consistent;
 use super::messages::{Unexpected, expect_that};
 use super::metadata::Change;
 use super::state::MultiCopyState;
+use super::undo::{ImageReason, UndoWork};
 use crate::bitmap::Bitmap;
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::{HandlerId, NodeId};
@@ -54,6 +57,8 @@ impl CopySession {
 pub(super) enum CopyStage {
     /// `before-resync-target` runs.
     Handler(HandlerId),
+    /// The undo snapshot is being made, if there is a reason for one.
+    Saving(Option<ImageReason>),
     /// The disk takes the volume's size.
     Sizing,
     /// The slots, the generation and the disk state are being made durable.
@@ -85,6 +90,12 @@ impl MultiCopyState {
             session.stage = stage;
         }
         self.note_change(out);
+    }
+
+    fn begin_saving(&mut self, cx: &mut Context<'_>, volume: VolumeIndex) {
+        let reason =
+            self.volumes[volume].session.and_then(|session| self.image_reason(&cx.volumes[volume], volume, session));
+        self.set_copy_stage(cx.out, volume, CopyStage::Saving(reason));
     }
 
     pub(super) fn on_begin_session(
@@ -134,6 +145,22 @@ impl Resource {
         self.peers.indices().for_each(|peer| self.settle_offer(volume, peer));
         let Some(session) = self.rules.copies().volumes[volume].session else { return };
         match session.stage {
+            CopyStage::Saving(None) => self.take_session_size(volume, session.terms),
+            CopyStage::Saving(Some(reason)) => {
+                match self.with_copies(|copies, cx| copies.poll_image(cx, volume, session, reason)) {
+                    Poll::Pending => {}
+                    Poll::Ready(Ok(())) => self.take_session_size(volume, session.terms),
+                    Poll::Ready(Err(error)) => {
+                        let name = &self.settings.name;
+                        let reason = format!(
+                            "the resync cannot begin: cannot save the writes that primary --force has discarded: {error}. \
+                             Free space in the state directory, or give them up with: shimai invalidate {name}"
+                        );
+                        self.abort_session(session.peer, &reason);
+                        self.rules.copies_mut().handler_failure = Some(reason);
+                    }
+                }
+            }
             CopyStage::Sizing
                 if !self.rules.copies().volumes[volume].growth.is_size_changing(&self.volumes[volume]) =>
             {
@@ -141,7 +168,11 @@ impl Resource {
             }
             _ if self.rules.copies().volumes[volume].commits.is_committing() => {}
             CopyStage::Committing => self.accept_session(volume, session),
-            CopyStage::Marking => self.begin_copy_resync(volume, session.peer),
+            CopyStage::Marking => {
+                if self.with_copies(|copies, cx| copies.poll_findings_saved(cx, volume, session.peer)).is_ready() {
+                    self.begin_copy_resync(volume, session.peer);
+                }
+            }
             CopyStage::Draining(end) => self.finish_when_drained(volume, session, end),
             CopyStage::Finishing => {
                 self.commands.run_handler(
@@ -201,7 +232,7 @@ impl Resource {
         });
         match run.flatten() {
             Some(id) => self.rules.copies_mut().set_copy_stage(&mut self.out, volume, CopyStage::Handler(id)),
-            None => self.take_session_size(volume, terms),
+            None => self.with_copies(|copies, cx| copies.begin_saving(cx, volume)),
         }
     }
 
@@ -217,9 +248,9 @@ impl Resource {
     pub(in crate::replica) fn on_session_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
         for volume in self.volumes.indices() {
             let session = self.rules.copies().volumes[volume].session.filter(|it| it.stage == CopyStage::Handler(id));
-            let Some(CopySession { peer, terms, .. }) = session else { continue };
+            let Some(CopySession { peer, .. }) = session else { continue };
             if exit == Some(0) {
-                return self.take_session_size(volume, terms);
+                return self.with_copies(|copies, cx| copies.begin_saving(cx, volume));
             }
             let reason = format!("the resync cannot begin: the before-resync-target handler {}", describe_exit(exit));
             self.abort_session(peer, &reason);
@@ -259,6 +290,7 @@ impl Resource {
         if terms.is_full {
             self.rules.copies_mut().end_invalidations(&mut self.out, volume, &Ok(()));
         }
+        self.with_copies(|copies, cx| copies.send_suspects(cx, volume, peer));
         self.send_copy_message(volume, peer, CopyMessage::Accepted);
         if terms.source == self.settings.node_id {
             return self.become_synchronized(volume);
@@ -292,6 +324,7 @@ impl Resource {
         if received.count(0) == 0 {
             return self.end_copy_resync(volume);
         }
+        self.rules.copies_mut().check_resync_for_findings(volume, received);
         self.rules.copies_mut().set_copy_stage(&mut self.out, volume, CopyStage::Marking);
         self.commit_metadata(volume, Change::default());
     }
@@ -371,6 +404,7 @@ impl Resource {
         let Some(session) = state.session.take_if(|session| session.peer == peer) else { return };
         state.commits.cancel();
         state.growth.cancel();
+        state.undo = UndoWork::default();
         if session.stage == CopyStage::Synchronized && self.rules.copies().is_synchronous(session) {
             self.rules
                 .copies_mut()

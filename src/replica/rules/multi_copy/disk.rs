@@ -10,6 +10,7 @@ use super::copy::CopyStage;
 use super::link::{is_attached, is_consistent};
 use super::primary::Stage;
 use super::state::MultiCopyState;
+use crate::metadata::disk_record::DifferenceState;
 use crate::metadata::flags::DeviceFlags;
 use crate::model::copies::DiskMatch;
 use crate::model::ids::CommandId;
@@ -67,6 +68,9 @@ impl Resource {
         }
         // The disk record describes one peer, and would be out of date if the volume became a pair again.
         self.volumes[volume].forget_peer_disk();
+        if self.volumes[volume].record.record().differences != DifferenceState::None {
+            self.rules.copies_mut().volumes[volume].verify.suspects_mut().on_recorded();
+        }
         self.assign_disk_state(volume, state);
         self.out.reply_to_command(command, Ok(()));
     }

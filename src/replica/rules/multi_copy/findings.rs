@@ -6,6 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
+use super::suspects::joined;
 use crate::model::ids::NodeId;
 use crate::model::units::BLOCK_BYTES;
 use crate::replica::node_set::NodeSet;
@@ -62,6 +63,16 @@ impl Findings {
 
     pub(super) fn is_full(&self) -> bool {
         self.0.len() >= RUNS_MAX
+    }
+
+    /// The first finding at or after block `from`.
+    pub(super) fn next(&self, from: u64) -> Option<&Finding> {
+        self.0.range(from..).map(|(_, finding)| finding).next()
+    }
+
+    /// The blocks of all findings.
+    pub(super) fn ranges(&self) -> Vec<Range<u64>> {
+        joined(self.0.values().map(|finding| finding.blocks.clone()).collect(), 0)
     }
 
     /// The first finding with a majority, at or after block `from`.

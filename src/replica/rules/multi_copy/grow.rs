@@ -209,7 +209,7 @@ impl MultiCopyState {
         }
     }
 
-    fn list_names(&self, nodes: NodeSet) -> String {
+    pub(super) fn list_names(&self, nodes: NodeSet) -> String {
         self.view.as_ref().map(|view| names_of(view, nodes).join(", ")).unwrap_or_default()
     }
 

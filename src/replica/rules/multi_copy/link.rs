@@ -135,7 +135,7 @@ impl Resource {
         for volume in self.volumes.indices() {
             self.end_copy_session(volume, peer);
             let at = &mut self.rules.copies_mut().peers[peer].volumes[volume];
-            (at.status, at.sent_status, at.offer, at.transfers) = Default::default();
+            (at.status, at.sent_status, at.offer, at.transfers, at.sent_suspects) = Default::default();
         }
         // The gate and the source must be current before the abandoned writes complete.
         self.rules.copies().close_gate_if_needed(&mut self.lease);

@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::remote_reads::Reader;
-use crate::model::ids::SocketId;
+use crate::model::ids::{NodeId, SocketId};
 use crate::model::units::{BlockIndex, SectorRange};
 use crate::replica::Resource;
 use crate::replica::disk::error::Attempt;
@@ -45,6 +45,8 @@ pub(super) enum Purpose {
     Serve { peer: PeerIndex, socket: SocketId, request: u64 },
     /// The Primary reads the majority's data, and then writes it under the same lock.
     Repair,
+    /// The Primary reads this copy, to show its contents.
+    Sample(NodeId),
 }
 
 impl LockedReads {
@@ -85,7 +87,18 @@ impl Resource {
                 None => self.end_locked_read(id, None),
             },
             Purpose::Serve { .. } => self.read_locked_range(id, read),
-            Purpose::Repair => self.read_for_repair(id, read),
+            Purpose::Repair => self.read_copy_of(self.rules.copies().repair_source(read.volume, id), id, read),
+            Purpose::Sample(node) => self.read_copy_of(Some(node), id, read),
+        }
+    }
+
+    /// Reads the range from a node's copy, or ends the read if that is not synchronized.
+    fn read_copy_of(&mut self, node: Option<NodeId>, id: u64, read: LockedRead) {
+        let copies = self.rules.copies();
+        match node.and_then(|node| copies.peer_of(node)).filter(|peer| copies.is_synchronized(*peer)) {
+            Some(peer) => self.read_from_copy(read.volume, peer, read.range, Reader::Repair(id)),
+            None if node == Some(copies.node_id) => self.read_locked_range(id, read),
+            None => self.end_locked_read(id, None),
         }
     }
 
@@ -115,6 +128,7 @@ impl Resource {
         let read = self.rules.copies_mut().locked_reads.reads.remove(&id).expect("a locked read ends once");
         match read.purpose {
             Purpose::Repair => return self.on_repair_data(id, read, data),
+            Purpose::Sample(node) => self.rules.copies_mut().on_sample_read(&mut self.out, read, node, data),
             Purpose::OwnResync => return self.with_copies(|copies, cx| copies.on_run_read(cx, id, read, data)),
             Purpose::Compare => self.rules.copies_mut().on_own_blocks_read(
                 &mut self.out,

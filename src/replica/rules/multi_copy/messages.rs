@@ -2,9 +2,11 @@
 //!
 //! Invariant: a node accepts writes and reads only from the Primary of a session that it has accepted.
 
+use super::copy::CopyStage;
 use super::remote_reads::is_remote_read;
+use super::undo::SaveRequest;
 use crate::metadata::layout::DEVICE_BYTES_MAX;
-use crate::model::units::SECTOR_BYTES;
+use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES};
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::node_set::NodeSet;
@@ -57,7 +59,23 @@ impl Resource {
                 id,
                 digests,
             ),
+            M::Findings { ref ranges, .. } if ranges.iter().any(|it| it.end > DEVICE_BYTES_MAX / BLOCK_BYTES) => {
+                return Err(Unexpected);
+            }
+            M::Findings { copies, ranges } => {
+                self.rules.copies_mut().on_findings(volume, peer, NodeSet(copies), ranges)?
+            }
+            M::BlocksSaved { id, is_ok } => {
+                self.with_copies(|copies, cx| copies.on_blocks_saved(cx.out, volume, copies.node_of(peer), id, is_ok))
+            }
             _ if !self.rules.copies().is_copy_of(volume, peer) => return Err(Unexpected),
+            M::SaveBlocks { id, blocks } => {
+                expect_that(
+                    self.rules.copies().copy_stage(volume) == Some(CopyStage::Synchronized)
+                        && blocks.end <= self.volumes[volume].blocks(),
+                )?;
+                self.rules.copies_mut().volumes[volume].undo.save(SaveRequest { id, blocks, peer });
+            }
             M::Retire { count, lacking } => self.with_copies(|copies, cx| {
                 copies.volumes[volume].received.on_retire(cx, volume, count, NodeSet(lacking))
             })?,

@@ -23,6 +23,7 @@
 //! | `own_copy` | A Primary that has lost its disk, and the resync of that disk |
 //! | `resume` | The source with which the next daemon continues a promotion |
 //! | `grow`, `verify`, `findings`, `verify::repair`, `locked_reads` | Resize, verify and repair |
+//! | `suspects`, `verify::recheck`, `undo` | Findings that outlast a session, and when a copy keeps an undo snapshot |
 //! | `states`, `report`, `status`, `lag`, `inspect` | What DRBD's states, the manager, operators and the simulator see |
 //!
 //! Invariants: a connection has at most one session per volume, which ends only with the connection. Every irregularity
@@ -31,7 +32,7 @@
 //! A message handler only records what has arrived. `settle_sessions` then takes each step whose conditions hold. It runs
 //! after `note_change`, and on every pass while a step waits for I/O (`Schedule::poll`).
 
-mod commands;
+pub(super) mod commands;
 mod context;
 mod copy;
 mod disk;
@@ -59,6 +60,8 @@ mod role;
 pub(in crate::replica) mod state;
 pub(super) mod states;
 mod status;
+mod suspects;
+mod undo;
 mod verify;
 mod view;
 mod writes;
@@ -68,6 +71,7 @@ mod tests;
 
 use super::Rules;
 use super::multi_copy::state::MultiCopyState;
+use crate::model::ids::HandlerId;
 use crate::model::time::Instant;
 use crate::replica::Resource;
 use crate::replica::action::Action;
@@ -130,6 +134,13 @@ impl Resource {
         });
     }
 
+    /// Notes that the pool has taken a snapshot during this run of `before-resync-target`, so no undo snapshot is needed.
+    pub(crate) fn note_pool_image(&mut self, id: HandlerId) {
+        if let Rules::MultiCopy(copies) = &mut self.rules {
+            copies.on_pool_image(id);
+        }
+    }
+
     /// Runs `call` as [`Self::handle`] runs an event.
     fn handle_call<T>(&mut self, now: Instant, actions: &mut Vec<Action>, call: impl FnOnce(&mut Self) -> T) -> T {
         self.out.now = now;
@@ -151,7 +162,6 @@ impl Resource {
                 self.run_owner(volume, owner);
             }
             for volume in self.volumes.indices() {
-                // A volume that was a pair may still have an undo snapshot.
                 self.settle_snapshot(volume);
                 self.settle_disk(volume);
                 self.settle_attach(volume);
@@ -181,6 +191,7 @@ impl Resource {
         self.settle_multi_copy_promotion();
         for volume in self.volumes.indices() {
             self.with_copies(|copies, cx| copies.settle_invalidation(cx, volume));
+            self.with_copies(|copies, cx| copies.settle_undo(cx, volume));
             self.settle_copy_session(volume);
             self.with_copies(|copies, cx| copies.measure_if_too_small(cx, volume));
             self.settle_secondary_disk(volume);
@@ -192,8 +203,10 @@ impl Resource {
             for volume in self.volumes.indices() {
                 self.settle_grow(volume);
                 self.with_copies(|copies, cx| copies.settle_clear_bits(cx, volume));
+                self.with_copies(|copies, cx| copies.settle_suspects(cx, volume));
                 self.settle_verify(volume);
-                self.settle_majority_repair(volume);
+                let is_blocked = self.is_blocked(volume);
+                self.with_copies(|copies, cx| copies.settle_repair(cx, volume, is_blocked));
             }
             self.with_copies(|copies, cx| copies.settle_gate(cx));
         }

@@ -318,6 +318,7 @@ impl MultiCopyState {
         let session = self.peers[peer].volumes[volume].session.as_mut().ok_or(Unexpected)?;
         (session.stage, session.first_write) = (Stage::SendingBitmap, Some(state.writes.next_number()));
         state.comparisons.compared.insert(node);
+        self.send_suspects(cx, volume, peer);
         self.begin_sending_slot(cx, volume, peer, node, cx.volumes[volume].blocks())
     }
 

@@ -16,7 +16,9 @@ use super::remote_reads::RemoteReads;
 use super::report::ReportState;
 use super::resume::InheritedSources;
 use super::role::{Period, Promotion};
+use super::undo::UndoWork;
 use super::verify::Verify;
+use super::verify::samples::Samples;
 use super::writes::PendingWrites;
 use crate::model::copies::GrantView;
 use crate::model::generation_id::GenerationId;
@@ -54,7 +56,7 @@ pub(in crate::replica) struct MultiCopyState {
     pub(super) locked_reads: LockedReads,
     pub(super) report: ReportState,
     pub(super) own_lag: OwnLag,
-    /// Why `before-resync-target` kept the last session from beginning.
+    /// Why `before-resync-target` or the undo snapshot kept the last session from beginning.
     pub(super) handler_failure: Option<String>,
 }
 
@@ -163,6 +165,8 @@ pub(super) struct CopyVolume {
     pub(super) writes: PendingWrites,
     pub(super) comparisons: Comparisons,
     pub(super) verify: Verify,
+    pub(super) samples: Samples,
+    pub(super) undo: UndoWork,
 }
 
 /// The multi-copy state of a peer.
@@ -211,6 +215,8 @@ pub(super) struct CopyPeerVolume {
     /// The session in which this node is the Primary.
     pub(super) session: Option<PrimarySession>,
     pub(super) transfers: Transfers,
+    /// The version of the suspects that were last sent on this connection.
+    pub(super) sent_suspects: Option<u64>,
     /// The number of the first write after the last session that mirrored writes.
     pub(super) ended_at: u64,
     /// The number of the first write after the copy became required.

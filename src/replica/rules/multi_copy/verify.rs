@@ -8,9 +8,11 @@
 //! The request follows the earlier writes on the stream and precedes the later ones, so every disk is read at the same point.
 //!
 //! Invariants: a verify sets no bit, because that would close the reply gate. Its findings last only while every compared
-//! copy keeps its session: a resync may overwrite a copy of the majority.
+//! copy keeps its session: a resync may overwrite a copy of the majority. Their blocks stay `suspects`, which `recheck` compares again.
 
+mod recheck;
 mod repair;
+pub(super) mod samples;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,6 +28,7 @@ use super::members::names_of;
 use super::messages::{Unexpected, expect_that};
 use super::primary::Stage;
 use super::state::MultiCopyState;
+use super::suspects::Suspects;
 use crate::control::copies::VerifyStatus;
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::model::ids::{NodeId, SocketId};
@@ -63,10 +66,19 @@ pub(super) struct Verify {
     repair: Option<Repair>,
     /// When a verify of every block last ended.
     completed_at: Option<Instant>,
+    suspects: Suspects,
+    /// True if the findings may not cover all suspects.
+    is_recheck_due: bool,
+    /// The copies on which the findings cover all suspects.
+    checked: NodeSet,
+    /// The number of repairs so far.
+    repairs: u64,
 }
 
 #[derive(Debug)]
 struct Run {
+    /// True if only the suspects are compared, which no command has asked for.
+    is_recheck: bool,
     blocks: Range<u64>,
     /// The first block that has not been requested.
     next: u64,
@@ -93,21 +105,54 @@ impl Verify {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.run.is_some()
+        self.run.as_ref().is_some_and(|run| !run.is_recheck)
     }
 
-    /// Drops the results at the end of a period as Primary.
+    pub(super) fn is_repairing(&self) -> bool {
+        self.repair.is_some()
+    }
+
+    pub(super) fn suspects(&self) -> &Suspects {
+        &self.suspects
+    }
+
+    pub(super) fn suspects_mut(&mut self) -> &mut Suspects {
+        &mut self.suspects
+    }
+
+    fn start(&mut self, now: Instant, compared: NodeSet, blocks: Range<u64>, is_recheck: bool) {
+        self.run = Some(Run { is_recheck, next: blocks.start, blocks, next_at: now, chunks: BTreeMap::new() });
+        (self.compared, self.checked, self.findings, self.is_recheck_due) =
+            (compared, NodeSet::EMPTY, Findings::default(), false);
+    }
+
+    /// Drops the results, apart from the suspects, when the Primary loses its role or its disk.
     pub(super) fn forget(&mut self) {
-        *self = Self { completed_at: self.completed_at, ..Self::default() };
+        if self.is_running() || !self.findings.is_empty() {
+            self.error = Some("the Primary has lost its role or its disk; run verify again".into());
+        }
+        self.suspects.add(self.compared, std::mem::take(&mut self.findings).ranges());
+        (self.run, self.repair, self.compared, self.checked) = (None, None, NodeSet::EMPTY, NodeSet::EMPTY);
     }
 
     fn stop(&mut self, out: &mut Output, volume: &Volume, error: String) {
         out.log(LogLevel::Warn, format!("volume {}: verify: {error}", volume.settings.number));
-        (self.run, self.error) = (None, Some(error));
+        self.suspects.add(self.compared, self.findings.ranges());
+        (self.run, self.checked, self.error) = (None, NodeSet::EMPTY, Some(error));
     }
 }
 
 impl MultiCopyState {
+    /// The copies that equal the source once the pending writes are done.
+    fn current_copies(&self) -> NodeSet {
+        let own = if self.has_local_source() { NodeSet::of(self.node_id) } else { NodeSet::EMPTY };
+        own | self.copies_at(Stage::Synchronized)
+    }
+
+    fn comparable_copies(&self) -> NodeSet {
+        self.current_copies().iter().filter(|node| self.members.is_awaited(*node)).collect()
+    }
+
     /// Starts a verify of the sectors `start..stop`. If one runs and there is no `start`, only its end changes.
     pub(super) fn begin_verify(
         &mut self,
@@ -118,13 +163,11 @@ impl MultiCopyState {
         stop: Option<u64>,
     ) -> Result<(), Refusal> {
         self.require_serving_primary()?;
-        let (name, members, blocks) = (&self.name, self.members, local.blocks());
+        let (name, compared, blocks) = (&self.name, self.comparable_copies(), local.blocks());
         let end = stop.map_or(blocks, |stop| stop.div_ceil(BLOCK_SECTORS).min(blocks));
-        let own = if self.has_local_source() { NodeSet::of(self.node_id) } else { NodeSet::EMPTY };
-        let compared =
-            own | self.copies_at(Stage::Synchronized).iter().filter(|node| members.is_awaited(*node)).collect();
+
         let verify = &mut self.volumes[volume].verify;
-        if let Some(run) = verify.run.as_mut().filter(|_| start.is_none()) {
+        if let Some(run) = verify.run.as_mut().filter(|run| start.is_none() && !run.is_recheck) {
             run.blocks.end = end.max(run.next);
             return Ok(());
         }
@@ -136,8 +179,8 @@ impl MultiCopyState {
             return Err(Refusal::state(StateRefusal::NeedConnection, message).next(format!("wait-sync {name}")));
         }
         let first = start.map_or(0, |start| start / BLOCK_SECTORS).min(end);
-        let run = Run { blocks: first..end, next: first, next_at: now, chunks: BTreeMap::new() };
-        *verify = Verify { run: Some(run), compared, completed_at: verify.completed_at, ..Verify::default() };
+        verify.start(now, compared, first..end, false);
+        (verify.done_percent, verify.error) = (0, None);
         Ok(())
     }
 
@@ -194,21 +237,23 @@ impl MultiCopyState {
         let node = self.node_of(peer);
         let verify = &mut self.volumes[volume].verify;
         if !verify.compared.contains(node)
-            || !verify.is_running() && verify.findings.is_empty() && verify.repair.is_none()
+            || verify.run.is_none() && verify.findings.is_empty() && verify.repair.is_none()
         {
             return;
         }
-        verify.findings = Findings::default();
         let error = format!("the connection to {} was lost; run verify again", self.peers[peer].name);
         verify.end_majority_repair(out, Err(Refusal::state(StateRefusal::NeedConnection, error.clone())));
         verify.stop(out, local, error);
+        (verify.findings, verify.is_recheck_due) = (Findings::default(), true);
     }
 
     pub(super) fn verify_status(&self, local: &Volume, volume: VolumeIndex) -> Option<VerifyStatus> {
         let (verify, view) = (&self.volumes[volume].verify, self.view.as_ref()?);
         let outvoted =
             |node| Some((names_of(view, NodeSet::of(node)).pop()?, verify.findings.outvoted_blocks(node) * BLOCK_KIB));
-        (!verify.compared.is_empty()).then(|| VerifyStatus {
+        let has_suspects = self.period.is_some() && verify.suspects.exist();
+        let suspected = if verify.suspects.is_lost() { self.members.counted } else { verify.suspects.copies() };
+        (!verify.compared.is_empty() || has_suspects).then(|| VerifyStatus {
             volume: local.settings.number.0,
             is_running: verify.is_running(),
             done_percent: verify.done_percent,
@@ -216,6 +261,8 @@ impl MultiCopyState {
             outvoted_kib: verify.compared.iter().filter_map(outvoted).filter(|(_, kib)| *kib > 0).collect(),
             undecided_kib: verify.findings.undecided_blocks() * BLOCK_KIB,
             error: verify.error.clone(),
+            is_rechecking: verify.run.as_ref().is_some_and(|run| run.is_recheck),
+            unchecked: names_of(view, (suspected & self.members.copies) - verify.checked),
         })
     }
 }
@@ -246,7 +293,16 @@ impl Resource {
         let Some(mut run) = copies.volumes[volume].verify.run.take() else { return };
         while run.next < run.blocks.end && run.chunks.len() < CHUNKS_MAX && copies.schedule.is_reached(now, run.next_at)
         {
-            let blocks = run.next..run.blocks.end.min(run.next + CHUNK_BLOCKS);
+            let rest = if run.is_recheck {
+                copies.volumes[volume].verify.suspects.next(run.next)
+            } else {
+                Some(run.next..run.blocks.end)
+            };
+            let Some(rest) = rest.filter(|rest| rest.start < run.blocks.end) else {
+                run.next = run.blocks.end;
+                break;
+            };
+            let blocks = rest.start..rest.end.min(run.blocks.end).min(rest.start + CHUNK_BLOCKS);
             // A late timer may be made up for, but only by the chunks that fit in flight.
             (run.next, run.next_at) =
                 (blocks.end, run.next_at.max(now.before(interval * CHUNKS_MAX as u32)) + interval);
@@ -263,16 +319,23 @@ impl Resource {
         }
         let done = run.chunks.values().next().map_or(run.next, |chunk| chunk.blocks.start) - run.blocks.start;
         let verify = &mut copies.volumes[volume].verify;
-        verify.done_percent = (100 * done).checked_div(run.blocks.end - run.blocks.start).unwrap_or(100) as u8;
+        if !run.is_recheck {
+            verify.done_percent = (100 * done).checked_div(run.blocks.end - run.blocks.start).unwrap_or(100) as u8;
+        }
         if run.chunks.is_empty() && run.next >= run.blocks.end {
-            self.finish_verify_of_copies(volume, &run.blocks);
+            self.finish_verify_of_copies(volume, &run);
         } else {
             verify.run = Some(run);
         }
     }
 
-    fn finish_verify_of_copies(&mut self, volume: VolumeIndex, blocks: &Range<u64>) {
-        let (is_whole, number) = (*blocks == (0..self.volumes[volume].blocks()), self.volumes[volume].settings.number);
+    fn finish_verify_of_copies(&mut self, volume: VolumeIndex, run: &Run) {
+        let (is_whole, number) =
+            (run.blocks == (0..self.volumes[volume].blocks()), self.volumes[volume].settings.number);
+        self.rules.copies_mut().update_suspects(&mut self.out, volume, is_whole);
+        if run.is_recheck {
+            return;
+        }
         let verify = &mut self.rules.copies_mut().volumes[volume].verify;
         verify.completed_at = is_whole.then_some(self.out.now).or(verify.completed_at);
         if verify.findings.is_empty() {

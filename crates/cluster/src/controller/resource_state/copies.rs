@@ -183,6 +183,9 @@ impl Controller {
         (view.handshake, view.starts, view.epoch) = (own, starts, epoch);
         view.holder = record.holder.as_ref().map(|holder| holder.node.clone());
         view.is_forced = record.forced.last().is_some_and(|forced| forced.epoch == epoch);
+        view.was_discarded = record.forced.iter().any(|forced| forced.lost.contains(&self.node));
+        view.is_merge_of_discard =
+            record.forced.last().is_some_and(|it| it.lost.contains(&self.node) && it.epoch > copies.merge_epoch);
         (view.set, view.generations) = (copies.set.clone(), copies.generations(record));
         view.required = counted.iter().cloned().chain(tracker.joining(record).map(str::to_owned)).collect();
         view.sources = record.candidates(|node| state.start_of(node)).into_iter().map(str::to_owned).collect();

@@ -527,6 +527,9 @@ impl Lab {
                 let bytes = self.nodes[node].disk.len() as u64;
                 self.events.push_back((node, Event::Measured { volume, data_bytes: bytes, metadata_bytes: bytes }));
             }
+            Action::Store { ticket, .. } => {
+                self.events.push_back((node, Event::Stored { ticket, result: Ok(Bytes::new()) }))
+            }
             Action::Dial { peer } => self.dial(node, peer),
             Action::Send { socket, head, payload } => {
                 [head].into_iter().chain(payload).for_each(|bytes| self.send(socket, bytes))

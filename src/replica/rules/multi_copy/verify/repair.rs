@@ -1,51 +1,186 @@
-//! Repairs the findings of a verify with the data of the majority.
+//! Repairs the findings of a verify with the data of the majority, or of the copy that the operator has chosen.
 //!
-//! For each finding the Primary locks the range as a write does, reads it from a copy of the majority, and writes it to all
+//! The majority can be wrong, so first each copy saves all blocks that may change there in its undo snapshot.
+//!
+//! For each finding the Primary locks the range as a write does, reads it from that source, and writes it to all
 //! copies as an ordinary FUA write under the same lock. An application's write falls before the read or after the write.
 
 use bytes::Bytes;
 
 use super::{Verify, verify_is_busy};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::model::ids::CommandId;
+use crate::model::ids::{CommandId, NodeId};
+use crate::model::mutants::Mutant;
 use crate::model::time::Instant;
-use crate::replica::Resource;
 use crate::replica::action::Action;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::index::VolumeIndex;
+use crate::replica::node_set::NodeSet;
 use crate::replica::output::Output;
 use crate::replica::request::Content;
 use crate::replica::resync::progress::BLOCK_KIB;
-use crate::replica::rules::Rules;
-use crate::replica::rules::multi_copy::commands::needs_serving_primary;
+use crate::replica::rules::multi_copy::context::Context;
 use crate::replica::rules::multi_copy::findings::Finding;
 use crate::replica::rules::multi_copy::locked_reads::{LockedRead, Purpose};
-use crate::replica::rules::multi_copy::remote_reads::Reader;
 use crate::replica::rules::multi_copy::state::MultiCopyState;
+use crate::replica::rules::multi_copy::undo::SaveRequest;
+use crate::replica::{DifferenceRequest, Resource};
+use crate::wire::copy_message::CopyMessage;
+use crate::wire::framing::Features;
 
 /// A repair command in progress.
 #[derive(Debug)]
 pub(super) struct Repair {
     id: CommandId,
-    /// The block from which findings remain to be repaired.
+    from: Option<NodeId>,
+    /// While the old contents are being saved, the copies that have not saved the current finding.
+    saving: Option<NodeSet>,
+    /// The block from which findings remain to be saved, or else to be repaired.
     next: u64,
     /// The finding that is being repaired, with the id of its locked read.
     current: Option<(u64, Finding)>,
 }
 
+impl Repair {
+    /// The copies that are known to have the contents that a finding gets.
+    fn sources(&self, finding: &Finding) -> NodeSet {
+        self.from.filter(|from| !finding.majority.contains(*from)).map_or(finding.majority, NodeSet::of)
+    }
+}
+
 impl MultiCopyState {
-    fn begin_majority_repair(&mut self, out: &mut Output, id: CommandId, volume: VolumeIndex) {
-        match self.check_majority_repair(volume) {
-            Ok(()) => self.volumes[volume].verify.repair = Some(Repair { id, next: 0, current: None }),
-            Err(refusal) => out.reply_to_command(id, Err(refusal)),
+    pub(in crate::replica) fn begin_repair(
+        &mut self,
+        out: &mut Output,
+        id: CommandId,
+        volume: VolumeIndex,
+        from: Option<NodeId>,
+        keeps_undo: bool,
+    ) {
+        if let Err(refusal) = self.check_repair(volume, from) {
+            return out.reply_to_command(id, Err(refusal));
+        }
+        let verify = &mut self.volumes[volume].verify;
+        verify.repair = Some(Repair { id, from, saving: keeps_undo.then_some(NodeSet::EMPTY), next: 0, current: None });
+        verify.repairs += 1;
+        self.note_change(out);
+    }
+
+    /// Starts on the next finding when the last one is saved or repaired. `is_blocked` is true while writes must wait.
+    pub(in crate::replica) fn settle_repair(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, is_blocked: bool) {
+        let current = self.current_copies();
+        let verify = &mut self.volumes[volume].verify;
+        let Some(repair) = verify.repair.as_mut().filter(|repair| repair.current.is_none()) else { return };
+        repair.saving = repair.saving.map(|awaited| awaited & current);
+        if repair.saving.is_some_and(|awaited| !awaited.is_empty()) {
+            return;
+        }
+        let finding = if repair.from.is_some() {
+            verify.findings.next(repair.next)
+        } else {
+            verify.findings.next_decided(repair.next)
+        };
+        repair.next = finding.map_or(0, |finding| finding.blocks.end);
+        match (finding.cloned(), repair.saving) {
+            (Some(finding), Some(_)) => {
+                let sources = repair.sources(&finding);
+                repair.saving =
+                    Some(if Mutant::RepairBeforeBlocksSaved.active() { NodeSet::EMPTY } else { current - sources });
+                self.request_saving(cx, volume, &finding, sources);
+            }
+            (None, Some(_)) => repair.saving = None,
+            (Some(_), None) if is_blocked => self.interrupt_repair(cx.out, volume),
+            (Some(finding), None) => {
+                let id = self.locked_reads.begin(
+                    cx.ready,
+                    &mut cx.volumes[volume],
+                    volume,
+                    &finding.blocks,
+                    Purpose::Repair,
+                );
+                repair.current = Some((id, finding));
+            }
+            (None, None) => {
+                let result = self.refuse_undecided(volume);
+                self.volumes[volume].verify.end_majority_repair(cx.out, result);
+            }
+        }
+        self.note_change(cx.out);
+    }
+
+    /// Has every current copy but the sources save the blocks of a finding.
+    fn request_saving(&mut self, cx: &mut Context<'_>, volume: VolumeIndex, finding: &Finding, sources: NodeSet) {
+        let (id, source) = (self.volumes[volume].verify.repairs, sources.iter().find_map(|node| self.peer_of(node)));
+        for node in (self.current_copies() - sources).iter() {
+            let blocks = finding.blocks.clone();
+            match (self.peer_of(node), source) {
+                (Some(peer), _) if cx.peers[peer].has_feature(Features::COPY_RECOVERY) => {
+                    cx.send_copy_message(volume, peer, CopyMessage::SaveBlocks { id, blocks })
+                }
+                (None, Some(peer)) => self.volumes[volume].undo.save(SaveRequest { id, blocks, peer }),
+                _ => {
+                    let name = self.list_names(NodeSet::of(node));
+                    let message = format!(
+                        "{name} runs an older shimai, which cannot save the blocks that the repair would overwrite. Nothing \
+                         was changed. Upgrade it, or repeat with --no-undo"
+                    );
+                    return self.refuse_repair(cx.out, volume, message);
+                }
+            }
         }
     }
 
-    fn check_majority_repair(&self, volume: VolumeIndex) -> Result<(), Refusal> {
+    /// Takes a copy's reply to `SaveBlocks`. One for an earlier repair is dropped.
+    pub(in crate::replica) fn on_blocks_saved(
+        &mut self,
+        out: &mut Output,
+        volume: VolumeIndex,
+        node: NodeId,
+        id: u64,
+        is_ok: bool,
+    ) {
+        let verify = &mut self.volumes[volume].verify;
+        let Some(awaited) = verify.repair.as_mut().and_then(|it| it.saving.as_mut()).filter(|_| verify.repairs == id)
+        else {
+            return;
+        };
+        awaited.remove(node);
+        if !is_ok {
+            let name = self.list_names(NodeSet::of(node));
+            let message = format!(
+                "{name} cannot save the blocks that the repair would overwrite; its log says why. Nothing was changed. \
+                 Make room in its state directory, or repeat with --no-undo"
+            );
+            self.refuse_repair(out, volume, message);
+        }
+        self.note_change(out);
+    }
+
+    fn refuse_repair(&mut self, out: &mut Output, volume: VolumeIndex, message: String) {
+        let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
+            .next(format!("differences {}", self.name));
+        self.volumes[volume].verify.end_majority_repair(out, Err(refusal));
+    }
+
+    /// The copy from which the locked read with this id takes its data. `None` if its repair has ended.
+    pub(in crate::replica) fn repair_source(&self, volume: VolumeIndex, id: u64) -> Option<NodeId> {
+        let verify = &self.volumes[volume].verify;
+        let majority = verify.repaired_finding(id)?.majority;
+        verify.repair.as_ref()?.from.or(majority.iter().min_by_key(|node| *node != self.node_id))
+    }
+
+    fn check_repair(&self, volume: VolumeIndex, from: Option<NodeId>) -> Result<(), Refusal> {
         self.require_serving_primary()?;
         let verify = &self.volumes[volume].verify;
-        if verify.is_running() || verify.repair.is_some() {
+        if verify.run.is_some() || verify.repair.is_some() {
             return Err(verify_is_busy());
+        }
+        if let Some(from) = from.filter(|from| !verify.findings.is_empty() && !verify.compared.contains(*from)) {
+            let (name, compared) = (self.list_names(NodeSet::of(from)), self.list_names(verify.compared));
+            let message =
+                format!("the verify has compared no copy on {name}; --from takes one of these nodes: {compared}");
+            return Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
+                .next(format!("differences {}", self.name)));
         }
         if verify.findings.is_empty() && (verify.compared.is_empty() || verify.error.is_some()) {
             let refusal = Refusal::configuration(
@@ -63,9 +198,9 @@ impl MultiCopyState {
             return Ok(());
         }
         let message =
-            format!("{kib} KiB differ without a majority, and were not repaired; invalidate each copy that is wrong");
+            format!("{kib} KiB differ without a majority, and were not repaired; name the right copy with --from");
         Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
-            .next(format!("invalidate {}", self.name)))
+            .next(format!("differences {}", self.name)))
     }
 
     /// Handles the end of the write that followed the locked read with this id.
@@ -104,8 +239,14 @@ impl Verify {
 
     pub(in crate::replica) fn end_majority_repair(&mut self, out: &mut Output, result: Result<(), Refusal>) {
         if let Some(repair) = self.repair.take() {
+            self.is_recheck_due = true;
             out.reply_to_command(repair.id, result);
         }
+    }
+
+    /// Drops a repair whose caller has gone, unless it has begun to write. It may be waiting for a store that hangs.
+    pub(in crate::replica) fn cancel_repair(&mut self, id: CommandId) {
+        self.repair.take_if(|repair| repair.id == id && repair.saving.is_some());
     }
 }
 
@@ -113,51 +254,8 @@ impl Resource {
     /// Repairs the blocks in which the last verify of a multi-copy volume found a majority, as [`Self::handle`] takes a
     /// command. It gets exactly one `Action::Answer`, which is a refusal if blocks without a majority remain.
     pub fn handle_repair(&mut self, now: Instant, id: CommandId, volume: usize, actions: &mut Vec<Action>) {
-        let volume = VolumeIndex(volume);
-        self.handle_call(now, actions, |resource| match resource.rules {
-            Rules::Pair(_) => {
-                resource.out.reply_to_command(id, Err(needs_serving_primary(&resource.settings.name, None)))
-            }
-            Rules::MultiCopy(ref mut copies) => copies.begin_majority_repair(&mut resource.out, id, volume),
-        });
-    }
-
-    /// Starts on the next finding when the last one is repaired.
-    pub(in crate::replica) fn settle_majority_repair(&mut self, volume: VolumeIndex) {
-        let verify = &self.rules.copies().volumes[volume].verify;
-        let Some(repair) = verify.repair.as_ref().filter(|repair| repair.current.is_none()) else { return };
-        let Some(finding) = verify.findings.next_decided(repair.next).cloned() else {
-            let result = self.rules.copies().refuse_undecided(volume);
-            return self.rules.copies_mut().volumes[volume].verify.end_majority_repair(&mut self.out, result);
-        };
-        if self.is_blocked(volume) {
-            return self.rules.copies_mut().interrupt_repair(&mut self.out, volume);
-        }
-        let id = self.rules.copies_mut().locked_reads.begin(
-            &mut self.ready,
-            &mut self.volumes[volume],
-            volume,
-            &finding.blocks,
-            Purpose::Repair,
-        );
-        if let Some(repair) = &mut self.rules.copies_mut().volumes[volume].verify.repair {
-            (repair.next, repair.current) = (finding.blocks.end, Some((id, finding)));
-        }
-    }
-
-    pub(in crate::replica::rules::multi_copy) fn read_for_repair(&mut self, id: u64, read: LockedRead) {
-        let majority = self.rules.copies().volumes[read.volume]
-            .verify
-            .repaired_finding(id)
-            .map(|finding| finding.majority)
-            .unwrap_or_default();
-        if majority.contains(self.settings.node_id) {
-            return self.read_locked_range(id, read);
-        }
-        match majority.iter().find_map(|node| self.rules.copies().peer_of(node)) {
-            Some(peer) => self.read_from_copy(read.volume, peer, read.range, Reader::Repair(id)),
-            None => self.end_locked_read(id, None),
-        }
+        let request = DifferenceRequest::RepairCopies { from: None, keeps_undo: true };
+        self.handle_difference_request(now, id, volume, request, actions);
     }
 
     pub(in crate::replica::rules::multi_copy) fn on_repair_data(

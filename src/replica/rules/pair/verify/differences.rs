@@ -3,7 +3,10 @@
 //! The bitmap marks the blocks. The disk record adds that the marks came from a verify, so that the right version is unknown.
 //! A resync that overwrites such blocks therefore saves them in a snapshot first, as after a split brain.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+
+use bytes::Bytes;
 
 use super::context::Context;
 use super::state::VolumeVerify;
@@ -38,6 +41,13 @@ pub enum DifferenceRequest {
         /// Whether the overwritten blocks are saved in a snapshot first.
         keeps_undo: bool,
     },
+    /// Overwrites the findings on all copies of a multi-copy volume. The Primary takes this request.
+    RepairCopies {
+        /// The copy that has the right version. Without one, the majority decides.
+        from: Option<NodeId>,
+        /// Whether each copy saves the overwritten blocks in a snapshot first.
+        keeps_undo: bool,
+    },
 }
 
 /// The blocks of a volume that are marked as different although both copies are up to date.
@@ -68,21 +78,36 @@ pub struct DifferenceSample {
     pub local: Vec<u8>,
     /// Up to 16 bytes of the peer's disk, from `offset` on.
     pub peer: Vec<u8>,
+    /// For a multi-copy volume, the same bytes of each copy by node name, in place of `local` and `peer`.
+    pub copies: BTreeMap<String, Vec<u8>>,
 }
 
 impl DifferenceSample {
     pub(super) fn new(start: u64, local: &[u8], peer: &[u8]) -> Self {
-        let mut differing =
-            local.iter().zip(peer).enumerate().filter(|(_, (a, b))| a != b).map(|(at, _)| at).peekable();
-        let first = differing.peek().copied().unwrap_or(0);
-        let excerpt = |bytes: &[u8]| bytes.iter().skip(first).take(16).copied().collect();
+        let sample = Self::compare(start, &[local, peer]);
+        Self { local: sample.excerpt(local), peer: sample.excerpt(peer), ..sample }
+    }
+
+    pub(in crate::replica) fn of_copies(start: u64, copies: &BTreeMap<String, Bytes>) -> Self {
+        let sample = Self::compare(start, &copies.values().map(|bytes| &bytes[..]).collect::<Vec<_>>());
+        Self { copies: copies.iter().map(|(node, bytes)| (node.clone(), sample.excerpt(bytes))).collect(), ..sample }
+    }
+
+    fn compare(start: u64, versions: &[&[u8]]) -> Self {
+        let length = versions.iter().map(|bytes| bytes.len()).min().unwrap_or(0);
+        let differing = (0..length).filter(|at| versions.iter().any(|bytes| bytes[*at] != versions[0][*at]));
         Self {
-            compared: start..start + local.len() as u64,
+            compared: start..start + length as u64,
+            offset: start + differing.clone().next().unwrap_or(0) as u64,
             differing_bytes: differing.count() as u64,
-            offset: start + first as u64,
-            local: excerpt(local),
-            peer: excerpt(peer),
+            local: Vec::new(),
+            peer: Vec::new(),
+            copies: BTreeMap::new(),
         }
+    }
+
+    fn excerpt(&self, bytes: &[u8]) -> Vec<u8> {
+        bytes.iter().skip((self.offset - self.compared.start) as usize).take(16).copied().collect()
     }
 }
 
