@@ -35,24 +35,16 @@ impl Resource {
         self.volumes[VolumeIndex(volume)].checkpoints.saved()
     }
 
-    /// The peer, if it supports checkpoints and its disk equals the local one except for writes in flight.
-    fn checkpoint_peer(&self, volume: VolumeIndex) -> Option<PeerIndex> {
-        self.sole_peer().filter(|peer| {
-            let view = self.view(volume, *peer);
-            let are_good = [view.disk, view.pdsk] == [DiskState::UpToDate; 2];
-            view.conn == ConnectionState::Connected && are_good && self.peers[*peer].has_feature(Features::WORDS)
-        })
-    }
-
     fn with_checkpoints<T>(
         &mut self,
         volume: VolumeIndex,
+        peer: Option<PeerIndex>,
         call: impl FnOnce(&mut Checkpoints, &mut Context<'_>) -> T,
     ) -> T {
-        let peer_in_sync = self.checkpoint_peer(volume).map(|peer| self.peers[peer].settings.node_id);
-        let reply_bytes =
-            self.sole_peer().and_then(|peer| self.peers[peer].link()).map_or(0, |link| link.reply_bytes());
-        let peer = self.sole_peer().map(|peer| (peer, self.must_throttle(peer)));
+        let peer_in_sync =
+            peer.filter(|peer| self.shares_checkpoints(volume, *peer)).map(|peer| self.peers[peer].settings.node_id);
+        let reply_bytes = peer.and_then(|peer| self.peers[peer].link()).map_or(0, |link| link.reply_bytes());
+        let throttled = peer.map(|peer| (peer, self.must_throttle(peer)));
         let writes_in_flight = || {
             // A write that is already on this disk may be refused by another Primary and resent later.
             let own = self.requests.writes.iter().map(|(_, write)| write);
@@ -62,7 +54,8 @@ impl Resource {
         let (state, peers) = (&mut self.volumes[volume], &mut self.peers);
         let mut context = Context {
             out: &mut self.out,
-            sender: peer.map(|(peer, throttle)| peers[peer].parts(volume, state.settings.number, throttle).sender),
+            peer,
+            sender: throttled.map(|(peer, throttle)| peers[peer].parts(volume, state.settings.number, throttle).sender),
             peer_in_sync,
             reply_bytes,
             disk: state.disk.as_ref(),
@@ -75,13 +68,14 @@ impl Resource {
     fn run_checkpoints(
         &mut self,
         volume: VolumeIndex,
+        peer: Option<PeerIndex>,
         call: impl FnOnce(&mut Checkpoints, &mut Context<'_>) -> Outcome,
     ) {
-        match self.with_checkpoints(volume, call) {
+        match self.with_checkpoints(volume, peer, call) {
             Outcome::Continue => {}
             Outcome::Evict(oldest) => self.delete_checkpoint(oldest),
             Outcome::ProtocolError(reason) => {
-                if let Some(peer) = self.sole_peer() {
+                if let Some(peer) = peer {
                     self.lose_connection(peer, ConnectionState::ProtocolError, reason);
                 }
             }
@@ -96,21 +90,23 @@ impl Resource {
             return Err(Refusal::state(StateRefusal::NoUpToDateDisk, message).next(next));
         }
         for volume in self.volumes.indices() {
-            self.run_checkpoints(volume, |checkpoints, cx| checkpoints.create(cx, id));
+            self.run_checkpoints(volume, self.sole_peer(), |checkpoints, cx| checkpoints.create(cx, id));
         }
         Ok(())
     }
 
     pub(in crate::replica) fn delete_checkpoint(&mut self, id: CheckpointId) {
         for volume in self.volumes.indices() {
-            self.with_checkpoints(volume, |checkpoints, cx| checkpoints.delete(cx, id));
+            self.with_checkpoints(volume, self.sole_peer(), |checkpoints, cx| checkpoints.delete(cx, id));
         }
     }
 
     #[inline]
     pub(in crate::replica) fn settle_checkpoints(&mut self, volume: VolumeIndex) {
-        if self.volumes[volume].checkpoints.has_work(|| self.checkpoint_peer(volume).is_some()) {
-            self.with_checkpoints(volume, Checkpoints::settle);
+        for peer in self.peers.indices() {
+            if self.volumes[volume].checkpoints.has_work(peer, || self.shares_checkpoints(volume, peer)) {
+                self.with_checkpoints(volume, Some(peer), |checkpoints, cx| checkpoints.settle(cx, peer));
+            }
         }
     }
 
@@ -123,7 +119,7 @@ impl Resource {
         if self.peers[peer].has_feature(Features::WORDS) {
             // The previous packet may have changed a state.
             self.settle_checkpoints(volume);
-            self.run_checkpoints(volume, |checkpoints, cx| checkpoints.on_message(cx, message));
+            self.run_checkpoints(volume, Some(peer), |checkpoints, cx| checkpoints.on_message(cx, peer, message));
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 use crate::replica::request::write::Net;
+use crate::wire::framing::Features;
 use crate::wire::packet::ReplicationProtocol;
 
 impl Resource {
@@ -82,6 +83,20 @@ impl Resource {
             Rules::Pair(_) => state.settings.protocol == ReplicationProtocol::C && state.role == Role::Secondary,
         };
         is_synchronous && state.link().is_some_and(|link| link.is_up())
+    }
+
+    /// True if the peer supports checkpoints, and its data equals this node's except for writes in flight.
+    pub(in crate::replica) fn shares_checkpoints(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+        match self.rules {
+            Rules::Pair(_) => {
+                let view = self.view(volume, peer);
+                let are_good = [view.disk, view.pdsk] == [DiskState::UpToDate; 2];
+                view.conn == ConnectionState::Connected && are_good && self.peers[peer].has_feature(Features::WORDS)
+            }
+            Rules::MultiCopy(ref copies) => {
+                copies.has_equal_data(volume, peer) && self.peers[peer].has_feature(Features::COPY_RECOVERY)
+            }
+        }
     }
 
     /// True if `wait-sync` has nothing left to wait for.

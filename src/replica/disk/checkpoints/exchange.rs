@@ -7,6 +7,7 @@ use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
 use crate::replica::action::LogLevel;
 use crate::replica::connection::sender::Sender;
 use crate::replica::disk::attached::Disk;
+use crate::replica::index::PeerIndex;
 use crate::replica::output::Output;
 use crate::replica::receiver::read_queue::SERVING_BYTES_MAX;
 use crate::wire::framing::Stream;
@@ -15,7 +16,8 @@ use crate::wire::packet::{CheckpointContent, CheckpointMessage, Packet};
 /// The services and facts for the checkpoints of one volume.
 pub(in crate::replica) struct Context<'a> {
     pub(in crate::replica) out: &'a mut Output,
-    /// Sends to the peer, if one is configured.
+    /// The peer that the call concerns, if any.
+    pub(in crate::replica) peer: Option<PeerIndex>,
     pub(in crate::replica) sender: Option<Sender<'a>>,
     /// The peer, if it supports checkpoints and its disk equals the local one except for writes in flight.
     pub(in crate::replica) peer_in_sync: Option<NodeId>,
@@ -61,14 +63,26 @@ impl Checkpoints {
         self.add(cx, id, Changes::new(cx.sectors * SECTOR_BYTES))
     }
 
-    /// Deletes a checkpoint on both nodes.
+    /// Deletes a checkpoint on all nodes.
     pub(in crate::replica) fn delete(&mut self, cx: &mut Context<'_>, id: CheckpointId) {
+        self.pass_on(cx, id);
         self.forget(id);
         cx.send_if_in_sync(id, 0, CheckpointContent::Forgot);
     }
 
+    /// Has the creation or deletion of a checkpoint announced to the peers that the call does not concern.
+    fn pass_on(&mut self, cx: &mut Context<'_>, id: CheckpointId) {
+        for (index, peer) in self.peers.iter_mut().enumerate() {
+            if peer.was_in_sync && cx.peer != Some(PeerIndex(index)) && !Mutant::CheckpointsStayOnOneCopy.active() {
+                peer.unsent.push(id);
+                cx.out.needs_another_pass = true;
+            }
+        }
+    }
+
     fn add(&mut self, cx: &mut Context<'_>, id: CheckpointId, changes: Changes) -> Outcome {
         self.complete.insert(id, changes);
+        self.pass_on(cx, id);
         cx.send_if_in_sync(id, 0, CheckpointContent::Has);
         let Some(&oldest) = self.complete.keys().next().filter(|_| self.complete.len() > CHECKPOINTS_MAX) else {
             return Outcome::Continue;
@@ -79,27 +93,38 @@ impl Checkpoints {
 
     /// True if [`Self::settle`] has anything to do. Checked after each event.
     #[inline]
-    pub(in crate::replica) fn has_work(&self, is_peer_in_sync: impl FnOnce() -> bool) -> bool {
-        if self.complete.is_empty() && self.on_peer.is_empty() && self.deleted.is_empty() && !self.was_in_sync {
+    pub(in crate::replica) fn has_work(&self, peer: PeerIndex, is_peer_in_sync: impl FnOnce() -> bool) -> bool {
+        let state = &self.peers[peer.0];
+        if self.complete.is_empty() && state.announced.is_empty() && self.deleted.is_empty() && !state.was_in_sync {
             return false;
         }
-        is_peer_in_sync() != self.was_in_sync || (self.was_in_sync && self.fetching.is_none() && self.may_fetch)
+        is_peer_in_sync() != state.was_in_sync
+            || !state.unsent.is_empty()
+            || (state.was_in_sync && self.fetching.is_none() && state.may_fetch)
     }
 
     /// Announces checkpoints when the peer comes in sync, and starts fetching a missing one.
-    pub(in crate::replica) fn settle(&mut self, cx: &mut Context<'_>) {
-        let is_in_sync = cx.peer_in_sync.is_some();
-        if std::mem::replace(&mut self.was_in_sync, is_in_sync) != is_in_sync {
-            (self.fetching, self.may_fetch) = (None, true);
-            self.deleted.iter().for_each(|id| cx.send_if_in_sync(*id, 0, CheckpointContent::Forgot));
-            self.complete.keys().for_each(|id| cx.send_if_in_sync(*id, 0, CheckpointContent::Has));
+    pub(in crate::replica) fn settle(&mut self, cx: &mut Context<'_>, peer: PeerIndex) {
+        let (state, is_in_sync) = (&mut self.peers[peer.0], cx.peer_in_sync.is_some());
+        if std::mem::replace(&mut state.was_in_sync, is_in_sync) != is_in_sync {
+            // Another peer may have the checkpoint.
+            cx.out.needs_another_pass |= self.fetching.take_if(|_| self.fetched_from == Some(peer)).is_some();
+            (state.unsent, state.may_fetch) =
+                (self.deleted.iter().chain(self.complete.keys()).copied().collect(), true);
+        }
+        for id in state.unsent.drain(..) {
+            if self.complete.contains_key(&id) {
+                cx.send_if_in_sync(id, 0, CheckpointContent::Has);
+            } else if self.deleted.contains(&id) {
+                cx.send_if_in_sync(id, 0, CheckpointContent::Forgot);
+            }
         }
         if is_in_sync
             && self.fetching.is_none()
-            && std::mem::take(&mut self.may_fetch)
-            && let Some(&id) = self.on_peer.iter().rfind(|id| !self.complete.contains_key(id))
+            && std::mem::take(&mut state.may_fetch)
+            && let Some(&id) = state.announced.iter().rfind(|id| !self.complete.contains_key(id))
         {
-            self.round = self.round.wrapping_add(1);
+            (self.round, self.fetched_from) = (self.round.wrapping_add(1), Some(peer));
             self.fetching = Some((id, Changes::new(cx.sectors * SECTOR_BYTES)));
             self.mark_differences(cx);
             cx.send(id, self.round, CheckpointContent::Wants(0));
@@ -107,19 +132,32 @@ impl Checkpoints {
     }
 
     /// Handles a checkpoint message from the peer.
-    pub(in crate::replica) fn on_message(&mut self, cx: &mut Context<'_>, message: CheckpointMessage) -> Outcome {
+    pub(in crate::replica) fn on_message(
+        &mut self,
+        cx: &mut Context<'_>,
+        peer: PeerIndex,
+        message: CheckpointMessage,
+    ) -> Outcome {
         let CheckpointMessage { id, round, says } = message;
-        self.may_fetch = true;
-        let fetched = self.fetching.as_mut().filter(|(fetched, _)| (*fetched, self.round) == (id, round));
+        self.peers[peer.0].may_fetch = true;
+        let fetched = self
+            .fetching
+            .as_mut()
+            .filter(|(fetched, _)| (*fetched, self.round, self.fetched_from) == (id, round, Some(peer)));
         match (says, fetched) {
             (CheckpointContent::Has, _) if !self.deleted.contains(&id) => {
-                self.on_peer.insert(id);
-                if self.on_peer.len() > IDS_MAX {
-                    self.on_peer.pop_first();
+                self.peers[peer.0].announced.insert(id);
+                if self.peers[peer.0].announced.len() > IDS_MAX {
+                    self.peers[peer.0].announced.pop_first();
                 }
             }
-            (CheckpointContent::Forgot, _) => self.forget(id),
-            (CheckpointContent::Wants(from), _) => return self.send_page(cx, id, round, from),
+            (CheckpointContent::Forgot, _) => {
+                if !self.deleted.contains(&id) {
+                    self.pass_on(cx, id);
+                }
+                self.forget(id);
+            }
+            (CheckpointContent::Wants(from), _) => return self.send_page(cx, peer, id, round, from),
             (CheckpointContent::Page(number, page), Some((_, changes))) => {
                 changes.merge(number, &page);
                 cx.send_if_in_sync(id, round, CheckpointContent::Wants(number.saturating_add(1)));
@@ -132,7 +170,7 @@ impl Checkpoints {
             }
             (CheckpointContent::Lacks, Some(_)) => {
                 self.fetching = None;
-                self.on_peer.remove(&id);
+                self.peers[peer.0].announced.remove(&id);
             }
             (
                 CheckpointContent::Has
@@ -146,12 +184,12 @@ impl Checkpoints {
     }
 
     /// Replies to the peer's request for the first page of a checkpoint at or after page `from`.
-    fn send_page(&mut self, cx: &mut Context<'_>, id: CheckpointId, round: u32, from: u64) -> Outcome {
+    fn send_page(&mut self, cx: &mut Context<'_>, peer: PeerIndex, id: CheckpointId, round: u32, from: u64) -> Outcome {
         if cx.reply_bytes > 2 * SERVING_BYTES_MAX {
             return Outcome::ProtocolError("the peer requests checkpoint pages faster than it reads them");
         }
         if from == 0 && self.complete.contains_key(&id) {
-            self.on_peer.remove(&id);
+            self.peers[peer.0].announced.remove(&id);
             self.mark_differences(cx);
         }
         let says = match self.complete.get(&id).filter(|_| cx.peer_in_sync.is_some()) {
@@ -171,7 +209,13 @@ impl Checkpoints {
         for range in (cx.writes_in_flight)() {
             self.mark(&(range.start.byte()..range.end().byte()));
         }
-        for blocks in cx.disk.iter().flat_map(|disk| disk.marked_ranges(peer, 0)) {
+        // A diskless Primary has no slot.
+        for blocks in cx
+            .disk
+            .iter()
+            .filter(|disk| disk.try_slot(peer.index()).is_some())
+            .flat_map(|disk| disk.marked_ranges(peer, 0))
+        {
             self.mark(&(blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES));
         }
     }

@@ -12,6 +12,9 @@
 //! Two such disks differ only where a write is in flight or an out-of-sync bit is set, and both nodes mark those ranges
 //! too.
 //!
+//! Under multi-copy rules, the Primary does this with each synchronized copy, and so passes checkpoints on between the copies. A
+//! diskless Primary marks the writes that it sends.
+//!
 //! Invariants: the disk differs from the image of a complete checkpoint only in marked ranges. A disk that had an I/O
 //! error or was not closed cleanly has no checkpoints.
 //!
@@ -30,6 +33,7 @@ pub use self::saved::decode;
 pub use crate::bitmap::changes::{Changes, GRANULE_BYTES};
 use crate::model::ids::CheckpointId;
 use crate::model::units::SECTOR_BYTES;
+use crate::replica::index::{PEER_SLOTS, PeerIndex};
 
 /// The most checkpoints per volume; one more deletes the oldest. A backup chain needs one, and each costs every write a
 /// lookup.
@@ -49,14 +53,24 @@ pub(in crate::replica) struct Checkpoints {
     round: u32,
     /// IDs of deleted checkpoints, most recently deleted last.
     deleted: VecDeque<CheckpointId>,
+    /// The peer of the latest fetch.
+    fetched_from: Option<PeerIndex>,
+    peers: [PeerCheckpoints; PEER_SLOTS],
+    /// The encoded checkpoints, held from the close of the disk until its next attach.
+    saved: Option<Bytes>,
+}
+
+/// The exchange of checkpoints with one peer.
+#[derive(Debug, Default)]
+struct PeerCheckpoints {
     /// The checkpoints that the peer has announced.
-    on_peer: BTreeSet<CheckpointId>,
-    /// True if both disks were UpToDate and Connected at the last check.
+    announced: BTreeSet<CheckpointId>,
+    /// The checkpoints whose creation or deletion is still to be announced to the peer.
+    unsent: Vec<CheckpointId>,
+    /// True if the two disks were in sync at the last check.
     was_in_sync: bool,
     /// True if the peer may have a checkpoint to fetch.
     may_fetch: bool,
-    /// The encoded checkpoints, held from the close of the disk until its next attach.
-    saved: Option<Bytes>,
 }
 
 impl Checkpoints {
@@ -65,9 +79,9 @@ impl Checkpoints {
         &self.complete
     }
 
-    /// True if the peer is in sync and has announced that it also has the checkpoint.
+    /// True if a peer is in sync and has announced that it also has the checkpoint.
     pub(in crate::replica) fn is_on_peer(&self, id: CheckpointId) -> bool {
-        self.was_in_sync && self.on_peer.contains(&id)
+        self.peers.iter().any(|peer| peer.was_in_sync && peer.announced.contains(&id))
     }
 
     fn all(&mut self) -> impl Iterator<Item = &mut Changes> {
@@ -85,14 +99,18 @@ impl Checkpoints {
     }
 
     /// Drops all checkpoints, because the disk's contents are no longer known.
-    pub(super) fn lose(&mut self) {
-        (self.complete, self.fetching, self.may_fetch) = (BTreeMap::new(), None, true);
+    pub(in crate::replica) fn lose(&mut self) {
+        (self.complete, self.fetching) = (BTreeMap::new(), None);
+        self.peers.iter_mut().for_each(|peer| peer.may_fetch = true);
     }
 
     fn forget(&mut self, id: CheckpointId) {
         self.complete.remove(&id);
-        self.on_peer.remove(&id);
-        self.may_fetch |= self.fetching.take_if(|(fetched, _)| *fetched == id).is_some();
+        let was_fetched = self.fetching.take_if(|(fetched, _)| *fetched == id).is_some();
+        for peer in &mut self.peers {
+            peer.announced.remove(&id);
+            peer.may_fetch |= was_fetched;
+        }
         if !self.deleted.contains(&id) {
             self.deleted.push_back(id);
             self.deleted.drain(..self.deleted.len().saturating_sub(IDS_MAX));

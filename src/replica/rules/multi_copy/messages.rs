@@ -128,11 +128,11 @@ impl Resource {
             Packet::ResyncDeallocated { sector, bytes } => {
                 self.on_resync_reply(volume, peer, EmptyReply::Deallocated, sector, bytes)
             }
+            Packet::Checkpoint(message) => self.on_checkpoint_message(volume, peer, message),
             Packet::SyncParam(_)
             | Packet::Sizes(_)
             | Packet::Uuids(_)
             | Packet::Divergence(_)
-            | Packet::Checkpoint(_)
             | Packet::State(_)
             | Packet::StateChangeRequest(_)
             | Packet::SyncUuid(_)

@@ -260,6 +260,10 @@ impl Resource {
         self.close_sessions("this node is being demoted", |_, _| true);
         for volume in self.volumes.indices() {
             self.volumes[volume].memory_marks = None;
+            if !self.volumes[volume].has_disk() {
+                // This node does not see the writes of the next Primary.
+                self.volumes[volume].checkpoints.lose();
+            }
             let state = &mut self.rules.copies_mut().volumes[volume];
             state.commits.cancel();
             state.verify.forget();

@@ -24,6 +24,12 @@ pub(in crate::replica) const CATCH_UP_RATE: ResyncSettings = ResyncSettings {
 };
 
 impl MultiCopyState {
+    /// True if the session with the peer is synchronized, on either side, and the Primary's own copy is not behind.
+    pub(in crate::replica) fn has_equal_data(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+        self.session(volume, peer).is_some_and(|it| it.stage() == Stage::Synchronized) && !self.own_copy.is_behind()
+            || self.is_copy_of(volume, peer) && self.copy_stage(volume) == Some(CopyStage::Synchronized)
+    }
+
     /// True if the session with the peer resyncs a required copy, on either side.
     pub(in crate::replica) fn is_catch_up(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.session(volume, peer).is_some_and(|session| session.terms().is_required)

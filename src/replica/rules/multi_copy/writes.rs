@@ -236,6 +236,9 @@ impl Resource {
             self.submit_to_disk(write, volume, range);
         } else {
             self.requests.writes[write].local = Local::Absent;
+            if !Mutant::DisklessCheckpointsMissWrites.active() {
+                self.local_disk(volume).mark_in_checkpoints(Some(range));
+            }
             // The write may complete at once, after the pending writes were settled in this pass.
             self.out.needs_another_pass = true;
         }
