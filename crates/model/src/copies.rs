@@ -359,6 +359,8 @@ pub struct CopyReport {
     pub is_gate_open: bool,
     /// True if bits remain that only a slot merge lets the Primary clear.
     pub needs_slot_merge: bool,
+    /// The number of the last generation in which this Primary has written.
+    pub written_number: Option<u64>,
     /// True if the view asks for it, and this Secondary reaches enough copies to serve.
     pub reaches_minimum: bool,
     /// The other copies of the set, by node name. Empty on a Secondary.

@@ -17,12 +17,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::lease::LeaseTiming;
 use crate::state::catalog::is_online;
+use crate::state::catalog::transaction::SAFETY_LEVEL;
 use crate::state::grants::copies::{CopyEntry, CopyRecord};
 use crate::state::grants::record::{GrantEntry, Grantee, HolderClaim, Record};
 use crate::state::{ClusterState, Entry, Incarnation};
 use shimai_model::copies::{CopyReport, CopyState};
 use shimai_model::mutants::Mutant;
 use shimai_model::time::{Instant, earlier};
+
+/// The leases from the first write of a generation to the next generation: 9 s by default.
+const GENERATION_LEASES: u32 = 6;
+
+/// A larger catalog waits one lease for so many volumes, which limits the load on the log.
+const VOLUMES_PER_LEASE: usize = 4;
 
 /// What the tracker decides on.
 pub(crate) struct TrackerInput<'a> {
@@ -84,6 +91,8 @@ struct PrimaryPeriod {
     unsynchronized: BTreeMap<String, Instant>,
     /// The members that have failed, and are not catching up.
     unreachable: BTreeSet<String>,
+    /// The last generation with writes, and when the first was reported.
+    first_write: Option<(u64, Instant)>,
 }
 
 /// The input while the replica is Primary, with the records looked up.
@@ -196,8 +205,23 @@ impl CopyTracker {
         }
         match &mut self.joining {
             Some(joining) => primary.count_if_confirmed(joining),
-            None => primary.slot_merge().or_else(|| primary.stored_generation()),
+            None => primary
+                .slot_merge()
+                .or_else(|| primary.stored_generation())
+                .or_else(|| self.next_generation(primary, period)),
         }
+    }
+
+    /// Proposes `Advance` some time after the first write of the current generation.
+    fn next_generation(&mut self, primary: &Primary<'_>, period: &mut PrimaryPeriod) -> Option<TrackerAction> {
+        let TrackerInput { now, timing, state, .. } = *primary.input;
+        let is_supported = state.required_level() >= SAFETY_LEVEL && !Mutant::GenerationDoesNotAdvance.active();
+        let number = primary.report.written_number.filter(|number| *number == primary.copies.number && is_supported)?;
+        period.first_write.take_if(|(known, _)| *known != number);
+        let (_, since) = *period.first_write.get_or_insert((number, now));
+        let leases = GENERATION_LEASES.max((state.catalog().volumes.len() / VOLUMES_PER_LEASE) as u32);
+        self.is_due(now, since + timing.lease() * leases)
+            .then(|| primary.copy_entry(&CopyEntry::Advance { claim: primary.claim }))
     }
 
     /// Returns the other members of the in-sync set that have failed: they are offline or unusable, or were not

@@ -32,6 +32,15 @@ fn lowest_number(disks: impl Iterator<Item = Option<DiskMatch>>) -> Option<u64> 
 }
 
 impl MultiCopyState {
+    /// Reports the first write of each generation, so that the manager begins another.
+    #[inline]
+    pub(super) fn note_write(&mut self) {
+        let number = self.view.as_ref().map(|view| view.generations.number);
+        if std::mem::replace(&mut self.written_number, number) != number {
+            self.report.invalidate();
+        }
+    }
+
     /// Whether this node could serve as Primary.
     pub(super) fn disk_fitness(&self, volumes: &Volumes) -> DiskFitness {
         let members = &self.members;
@@ -128,6 +137,7 @@ impl Resource {
         report.is_own_copy_behind = copies.own_copy.is_behind();
         report.is_gate_open = copies.is_gate_open(&self.lease);
         report.needs_slot_merge = copies.needs_slot_merge();
+        report.written_number = copies.written_number;
         for (name, _) in view.set.copies().filter(|(name, _)| *name != self.settings.node_name) {
             let peer = node_id_of(view, name).and_then(|node| copies.peer_of(node));
             report.peers.insert(

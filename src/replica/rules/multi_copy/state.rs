@@ -47,6 +47,8 @@ pub(in crate::replica) struct MultiCopyState {
     pub(super) period: Option<Period>,
     /// The epoch of the last period that has ended.
     pub(super) last_epoch: Option<u64>,
+    /// The number of the last generation in which this node has written as Primary.
+    pub(super) written_number: Option<u64>,
     pub(super) own_copy: OwnCopy,
     /// Present from a start with a resume record until the first source is chosen.
     pub(super) inherited: Option<InheritedSources>,
@@ -74,6 +76,7 @@ impl MultiCopyState {
             promotion: None,
             period: None,
             last_epoch: None,
+            written_number: None,
             own_copy: OwnCopy::default(),
             inherited: None,
             volumes: settings.volumes.iter().map(|_| CopyVolume::default()).collect(),

@@ -215,6 +215,7 @@ impl Resource {
         let Write { volume, range, .. } = self.requests.writes[write];
         self.volumes[volume].requests.writes_running += 1;
         self.rules.copies_mut().volumes[volume].writes.push(write, range);
+        self.rules.copies_mut().note_write();
         let mut lacking = self.rules.copies().members.others;
         for peer in self.peers.indices() {
             if self.rules.copies().session(volume, peer).is_some_and(|it| it.first_write().is_some())

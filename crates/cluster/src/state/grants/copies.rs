@@ -64,6 +64,11 @@ pub enum CopyEntry {
         /// The nodes on whose disks it is durable.
         nodes: BTreeSet<String>,
     },
+    /// Begins a generation, so that an image of a disk from before the latest writes becomes recognizable. It needs catalog level 3.
+    Advance {
+        /// The proposing holder.
+        claim: HolderClaim,
+    },
 }
 
 impl CopyEntry {
@@ -210,6 +215,10 @@ impl CopyRecord {
                 record.check_holder(claim)?;
                 self.number += 1;
                 (self.merge_number, self.merge_epoch) = (self.number, record.epoch);
+            }
+            CopyEntry::Advance { claim } => {
+                record.check_holder(claim)?;
+                self.number += 1;
             }
             CopyEntry::GenerationStored { claim, number, nodes } => {
                 record.check_holder(claim)?;
