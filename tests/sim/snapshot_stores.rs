@@ -28,7 +28,7 @@ pub(crate) struct Store {
     pub(crate) is_sealed: bool,
     pub(crate) saved: BTreeMap<u64, Bytes>,
     /// The disk's contents when the store received its first block or its seal.
-    expected: Option<Contents>,
+    pub(crate) expected: Option<Contents>,
 }
 
 /// A store operation in flight.
@@ -69,7 +69,7 @@ impl Stores {
         self.jobs.clear();
     }
 
-    fn apply(&mut self, volume: usize, snapshot: u64, operation: &StoreOperation) -> Result<Bytes, String> {
+    pub(crate) fn apply(&mut self, volume: usize, snapshot: u64, operation: &StoreOperation) -> Result<Bytes, String> {
         let key = (volume, snapshot);
         let used: u64 = self.stores.values().map(|store| store.saved.len() as u64).sum();
         let full = |more: u64| self.capacity_blocks.is_some_and(|capacity_blocks| used + more > capacity_blocks);
@@ -122,7 +122,7 @@ impl Store {
         image
     }
 
-    fn found(&self, number: u64) -> FoundSnapshot {
+    pub(crate) fn found(&self, number: u64) -> FoundSnapshot {
         let saved = self.saved.keys().map(|block| (*block, 1)).collect();
         FoundSnapshot { number, sectors: self.facts.sectors, marks: self.marks.clone(), saved }
     }

@@ -235,6 +235,7 @@ impl Simulation {
             self.check_member(host, volume, self.profile.cells_in(span), false);
         }
         self.deliver_event(host, ended.incarnation, Event::Disk { ticket: ended.ticket, result: ended.result });
+        self.exercise_checkpoints(host);
     }
 
     pub(super) fn release_disk(&mut self, host: HostId, volume: usize) {
@@ -262,6 +263,7 @@ impl Simulation {
         }
         self.hosts[host].storage = storage;
         self.hosts[host].alone.writes.clear();
+        self.hosts[host].undo.on_disks_replaced();
         self.ledger.may_resync_all = true;
     }
 }

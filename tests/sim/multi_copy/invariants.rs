@@ -145,6 +145,13 @@ impl Simulation {
         if sentence.contains("gives up its disk") {
             self.on_disk_lost(host);
         }
+        if sentence.starts_with("volume 0: disk:") && sentence.ends_with("-> Inconsistent") {
+            if sentence.contains("Attaching") {
+                self.hosts[host].undo.on_attached_inconsistent();
+            } else {
+                self.check_image_is_kept(host);
+            }
+        }
         // Every byte on a connection comes from a correct peer.
         if sentence.contains("-> ProtocolError") || sentence.contains("unexpected or invalid") {
             self.fail("protocol", format_args!("{}: {sentence}", NAMES[host]));
@@ -343,6 +350,8 @@ impl Simulation {
             Some("a command has no reply")
         } else if replicas.any(|replica| has_marks(replica)) {
             Some("blocks stay marked")
+        } else if !self.copies_have_same_checkpoints() {
+            Some("the copies have different checkpoints")
         } else {
             None
         }

@@ -76,6 +76,8 @@ pub(super) struct Ledger {
     pub(super) may_resync_all: bool,
     /// True once a block was corrupted on purpose.
     pub(super) is_corrupted: bool,
+    /// By checkpoint and cell: the first volume's stamps when the checkpoint was made.
+    pub(super) checkpoint_images: Vec<Vec<Stamp>>,
 }
 
 impl Ledger {
@@ -86,6 +88,7 @@ impl Ledger {
             may_resync_extents: false,
             may_resync_all: profile.origin == super::profile::Origin::Blank,
             is_corrupted: false,
+            checkpoint_images: Vec::new(),
         }
     }
 }

@@ -33,6 +33,7 @@ pub(super) struct Log {
 /// The entry that applies `changes` to the resource's grant record, as the catalog would.
 pub(super) fn grant_changes(state: &ClusterState, changes: impl IntoIterator<Item = GrantChange>) -> Entry {
     let mut edit = Edit::new(state, Timestamp(0), 1);
+    edit.require_safety_level();
     changes.into_iter().for_each(|change| edit.change_grant(RESOURCE, change));
     edit.into_entry(state.catalog().version + 1, NAMES[0]).expect("the edit changes a grant record")
 }
@@ -147,7 +148,8 @@ impl Simulation {
         self.note(|| format!("RECORD epoch {} number {number:?} in sync {:?}", new.epoch, new.counted.keys()));
         match entry {
             Entry::Grant { entry: GrantEntry::Grant { grantee, .. }, .. } => self.check_grant(old, &grantee.node),
-            Entry::Grant { entry: GrantEntry::Force { grantee, .. }, .. } => {
+            Entry::Grant { entry: GrantEntry::Force { grantee, lost, .. }, .. } => {
+                self.note_discarded(lost);
                 self.check_lease_has_expired(old);
                 self.on_forced(host_of(&grantee.node));
             }
@@ -164,6 +166,7 @@ impl Simulation {
         if merge_epoch(&state) > merge_epoch(before) {
             self.count("slot merges");
         }
+        self.note_members();
         self.check_members();
         self.maybe_trigger_fault(150);
     }

@@ -16,6 +16,7 @@
 //! restarts              replaced daemons, lost disks and converted pairs, which a promotion outlasts
 //! invariants            R1 to R5 of `docs/dev/multi-copy.md`
 //! activity_log          the invariants of the automatic activity log
+//! undo, checkpoints     undo snapshots and checkpoints, with their invariants
 //! faults, operator      injected faults and admin commands
 //! lasting               disks and links that stay hung, slow or far away
 //! changes               adding, removing and replacing copies
@@ -30,6 +31,7 @@ mod activity_log;
 mod alone;
 mod attachments;
 mod changes;
+mod checkpoints;
 mod clients;
 mod daemon;
 mod device;
@@ -51,3 +53,4 @@ pub(crate) mod runner;
 mod scripts;
 mod simulation;
 mod two_node;
+mod undo;

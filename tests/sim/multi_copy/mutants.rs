@@ -10,7 +10,7 @@ use super::activity_log::sequential_writer;
 use super::lasting::{Lasting, with_lasting_fault};
 use super::profile::Fault::{
     BlankDisk, BreakLink, ChangeSite, CutAllData, CutLink, CutSites, DoublePowerLoss, Exclude, Invalidate, Kill, Lag,
-    Move, PowerLoss, Reset, Standby, TotalPowerLoss,
+    Move, PowerLoss, PromoteAlone, Reset, Standby, TotalPowerLoss,
 };
 use super::profile::{Features, Metadata, Profile};
 use super::restarts;
@@ -66,6 +66,13 @@ pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::ChangeOfRulesFreesGrant, 20, restarts::converting_in_place),
     (Mutant::RegainedSpaceNotMarked, 100, smaller_and_then_larger_disk_forced),
     (Mutant::AddedSpaceNotMarkedForAbsentCopy, 100, regrown_without_the_larger_disk),
+    (Mutant::RepairBeforeBlocksSaved, 100, verifying),
+    (Mutant::FindingsStayOnPrimary, 30, verifying),
+    (Mutant::DiscardWithoutUndo, 500, |seed| Profile::synchronous(seed).with_many(&[PromoteAlone])),
+    (Mutant::ResyncWithoutImage, 20, Profile::two_sites),
+    (Mutant::DisklessCheckpointsMissWrites, 500, |seed| Profile { makes_checkpoints: true, ..Profile::diskless(seed) }),
+    (Mutant::CheckpointsStayOnOneCopy, 50, |seed| Profile { makes_checkpoints: true, ..Profile::synchronous(seed) }),
+    (Mutant::GenerationDoesNotAdvance, 5, |seed| Profile { has_long_start: true, ..Profile::synchronous(seed) }),
     (Mutant::DigestOfFirstSector, 300, |seed| with_automatic_resync(power_losses(seed))),
     (Mutant::HoleQueryWithoutRangeLock, 3000, |seed| with_automatic_resync(power_losses(seed))),
 ];
@@ -73,6 +80,10 @@ pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
 fn with_automatic_resync(mut profile: Profile) -> Profile {
     profile.volume.discard_granularity = VolumeSettings::AUTOMATIC_DISCARD;
     Profile { has_automatic_resync: true, ..profile }
+}
+
+fn verifying(seed: u64) -> Profile {
+    Profile::draw(seed, Features::default()).verifying()
 }
 
 fn power_losses(seed: u64) -> Profile {

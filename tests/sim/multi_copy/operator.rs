@@ -11,6 +11,8 @@ use shimai::cluster::state::{ClusterState, Entry, MemberKind, Revision};
 use shimai::cluster::status::Timestamp;
 use shimai::cluster::{commands, effective};
 use shimai::model::copies::CopySet;
+use shimai::model::ids::NodeId;
+use shimai::replica::DifferenceRequest;
 use shimai::replica::event::Command;
 
 use super::changes::Change;
@@ -123,6 +125,7 @@ impl Simulation {
                 self.attach_disks(host);
                 self.adjust_peers(host);
                 self.resolve_divergence(host);
+                self.check_undo_image(host);
             }
         }
         self.check_verify_findings();
@@ -222,14 +225,38 @@ impl Simulation {
         if found.as_ref() != Some(&expected) {
             return self.fail("verify", format_args!("the findings are {found:?} instead of {expected:?}"));
         }
-        if voters > 2
-            && let Some(id) = self.command_id(holder, AfterReply::Require)
-        {
+        let holder = self.move_to_any_member().unwrap_or(holder);
+        let found = self.wait_for_verify(holder);
+        if found.as_ref() != Some(&expected) {
+            return self
+                .fail("verify", format_args!("after a move, the findings are {found:?} instead of {expected:?}"));
+        }
+        let names_source = voters == 2 || self.rng.coin();
+        let source = self.log.members.iter().find(|host| **host != victim && names_source);
+        let from = source.and_then(|host| NodeId::new(self.log.copies()?.set.hosts[NAMES[*host]].node_id));
+        if let Some(id) = self.command_id(holder, AfterReply::Require) {
             self.count("blocks repaired");
-            self.call(holder, |resource, now, actions| resource.handle_repair(now, id, 0, actions));
+            let request = DifferenceRequest::RepairCopies { from, keeps_undo: true };
+            self.call(holder, |resource, now, actions| {
+                resource.handle_difference_request(now, id, 0, request, actions)
+            });
             self.run(SECOND);
             self.check_copies_are_equal();
+            self.check_block_is_saved(victim, block, u32::MAX);
         }
+    }
+
+    /// Moves the role to a member of the in-sync set, which may have it already. Returns the holder.
+    fn move_to_any_member(&mut self) -> Option<HostId> {
+        let host = Some(*self.rng.pick(&self.log.members));
+        self.change_settings(|desired| desired.promoted = host);
+        for _ in 0..200 {
+            if self.log.holder() == host && self.recovery_blocker().is_none() {
+                break;
+            }
+            self.run(50 * MILLISECOND);
+        }
+        self.log.holder()
     }
 
     /// Waits until no verify of the first volume runs. Returns the outvoted KiB by node, and the undecided KiB.
@@ -238,7 +265,7 @@ impl Simulation {
             self.run(50 * MILLISECOND);
             let status = self.running(holder)?.resource.copy_status(self.clock(holder))?;
             let verify = status.verify.into_iter().find(|verify| verify.volume == 0)?;
-            if !verify.is_running {
+            if !verify.is_running && !verify.is_rechecking {
                 return Some((
                     verify.outvoted_kib.into_iter().filter(|(_, kib)| *kib > 0).collect(),
                     verify.undecided_kib,

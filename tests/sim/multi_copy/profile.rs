@@ -234,11 +234,20 @@ pub(crate) struct Profile {
     pub(crate) latency_limit: Option<u64>,
     /// True if a block of one copy is corrupted at the end, and verify and repair must find it.
     pub(crate) ends_with_corruption: bool,
+    pub(crate) makes_checkpoints: bool,
+    /// True if clients write for two generations before the faults begin.
+    pub(crate) has_long_start: bool,
 }
 
 impl Profile {
     /// Draws one of the other profiles, or any combination of their features.
     pub(crate) fn mixed(seed: u64) -> Self {
+        let (profile, mut rng) = (Self::any(seed), Rng::new(seed).fork(27));
+        let has_long_start = rng.chance(50) && profile.origin != Origin::Pair && !profile.is_large();
+        Self { makes_checkpoints: rng.chance(300), has_long_start, ..profile }
+    }
+
+    fn any(seed: u64) -> Self {
         let mut rng = Rng::new(seed).fork(3);
         if Rng::new(seed).fork(24).chance(50) {
             return super::lasting::any_lasting_fault(seed);
@@ -373,7 +382,7 @@ impl Profile {
 
     /// Verifies during the faults, and repairs a corrupted block at the end. The volume is small, because digests are
     /// expensive.
-    fn verifying(mut self) -> Self {
+    pub(super) fn verifying(mut self) -> Self {
         self.faults.extend([Fault::Verify; 3]);
         Self { data_bytes: 320 << 10, blocks: (56..68).collect(), ends_with_corruption: true, ..self }
     }
@@ -463,6 +472,8 @@ impl Profile {
             duration: rng.spread(200 * MILLISECOND, 3 * SECOND),
             latency_limit: None,
             ends_with_corruption: false,
+            makes_checkpoints: false,
+            has_long_start: false,
             grows_without_absent_copies: Rng::new(seed).fork(265).coin(),
         }
     }

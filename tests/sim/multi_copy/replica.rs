@@ -260,7 +260,9 @@ impl Simulation {
                 let node = NAMES[1 - host].to_owned();
                 self.notify_manager(host, ManagerEvent::Word(ReplicaEvent::Back { resource: resource(), node }));
             }
-            Action::Store { .. } => unreachable!("only a pair with a split brain does that"),
+            Action::Store { volume, ticket, snapshot, operation } => {
+                self.perform_store((host, run), ticket, (volume, snapshot), &operation)
+            }
         }
     }
 
@@ -398,6 +400,7 @@ impl Simulation {
             events: 0,
             actions: Vec::new(),
         }));
+        self.find_undo_snapshots(host);
         self.continue_start(host);
     }
 

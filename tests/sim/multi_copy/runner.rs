@@ -51,6 +51,9 @@ fn run_phases(sim: &mut Simulation) {
     if must_wait || profile.lasting.is_some() || profile.keeps_promotion || sim.rng.chance(900) {
         run_until_serving(sim);
     }
+    if sim.profile.has_long_start {
+        check_images_become_old(sim);
+    }
     if let Some(fault) = sim.profile.lasting {
         sim.run_lasting_fault(fault);
         // Otherwise the random faults meet the end of this one.
@@ -103,6 +106,25 @@ fn run_phases(sim: &mut Simulation) {
         run_until(sim, |sim| sim.recovery_blocker().or_else(|| sim.unfinished_work()));
         sim.corrupt_and_repair();
     }
+}
+
+/// R6: an image of a disk is recognized as old 12 s after the next write. The faults then meet the generation after that.
+fn check_images_become_old(sim: &mut Simulation) {
+    run_until_serving(sim);
+    // A location rule may still move the role.
+    sim.run(2 * SECOND);
+    let (number, stamp) = (sim.log.copies().map(|copies| copies.number), sim.ledger.last_stamp);
+    run_until(sim, |sim| {
+        (!sim.ledger.cells.iter().flatten().any(|cell| cell.answered > stamp)).then_some("no write succeeds")
+    });
+    sim.run(12 * SECOND);
+    let is_old =
+        sim.log.copies().is_some_and(|it| it.set.copies().all(|(node, _)| it.oldest.get(node).copied() > number));
+    if !is_old {
+        sim.fail("R6", format_args!("generation {number:?} still passes as current: {}", sim.describe()));
+    }
+    sim.count("images that became old");
+    sim.run(2 * SECOND);
 }
 
 /// Runs until the resource has recovered, and has answered a request from after this call.
@@ -290,6 +312,10 @@ fn invariants_hold_with_any_mix_of_copies() {
         ("evictions on a Primary", 200),
         ("takeovers by fencing", 1),
         ("takeovers by the quorum disk", 1),
+        ("checkpoints", 300),
+        ("images that became old", 10),
+        ("images kept during a resync", 50),
+        ("discarded copies saved", 10),
     ];
     run_seeds("any_mix_of_copies", Profile::mixed, &coverage);
 }

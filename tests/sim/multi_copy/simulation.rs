@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt::Display;
 
+use super::undo::Undo;
 use shimai::cluster::fencing::call::FenceCall;
 use shimai::cluster::state::Incarnation;
 use shimai::cluster::status::Timestamp;
@@ -114,6 +115,7 @@ pub(super) struct Host {
     pub(super) quorum_block: QuorumBlock,
     pub(super) device: Device,
     pub(super) alone: Alone,
+    pub(super) undo: Undo,
 }
 
 pub(super) struct Simulation {
@@ -162,6 +164,7 @@ impl Simulation {
             quorum_block: QuorumBlock::default(),
             device: Device::default(),
             alone: Alone::default(),
+            undo: Undo::default(),
         };
         Self {
             hosts: (0..profile.hosts).map(host).collect(),
