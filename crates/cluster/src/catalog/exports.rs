@@ -90,6 +90,16 @@ pub fn unexport_volume(edit: &mut Edit<'_>, name: &str, client: Option<&str>) ->
     Ok(removed)
 }
 
+/// Refuses to remove a virtual IP to which the client of an export connects.
+pub(super) fn check_virtual_ip_is_unused(name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    let uses_it =
+        |export: &VolumeExport| export.address.as_ref().is_none_or(|it| it.parse().ok() == volume.virtual_ip());
+    let Some((client, _)) = volume.exports.iter().find(|(_, export)| uses_it(export)) else { return Ok(()) };
+    let message =
+        format!("{client} reaches {name} by its virtual IP; remove that export, or give it another --address");
+    Err(CatalogError::of(ErrorKind::InUse, message).next(format!("volume unexport {name} --client {client}")))
+}
+
 fn check_arguments(request: &NewExport) -> Result<(), CatalogError> {
     check_name("client", &request.client)?;
     if request.is_read_only && request.is_shared {

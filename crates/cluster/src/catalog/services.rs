@@ -116,11 +116,14 @@ pub fn plan_unmount(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError>
 /// Plans `volume set --vip`, or `--no-vip` if `address` is `None`.
 ///
 /// # Errors
-/// The address is invalid or taken, another cluster resource needs the old one, or the volume is busy.
+/// The address is invalid or taken, an export or another cluster resource needs the old one, or the volume is busy.
 pub fn plan_address(edit: &mut Edit<'_>, name: &str, address: Option<&str>) -> Result<(), CatalogError> {
     match (edit.volume(name)?.vip.clone(), address) {
         (old, new) if old.as_deref() == new => return Ok(()),
-        (_, None) => delete_service(edit, name, &address_service(name))?,
+        (_, None) => {
+            super::exports::check_virtual_ip_is_unused(name, edit.volume(name)?)?;
+            delete_service(edit, name, &address_service(name))?;
+        }
         (Some(old), Some(_)) => {
             let message = format!("{name} has the address {old} already; remove that first");
             return Err(CatalogError::of(ErrorKind::Conflict, message).next(format!("volume set {name} --no-vip")));

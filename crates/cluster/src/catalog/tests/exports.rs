@@ -58,3 +58,12 @@ fn invalid_name_address_or_port_is_refused() {
         assert_eq!(export(&mut cluster, &request), Err(ErrorKind::Invalid), "{request:?}");
     }
 }
+
+#[test]
+fn virtual_ip_stays_while_an_export_uses_it() {
+    let mut cluster = Cluster::with_volume(NewVolume { vip: Some("192.0.2.9/24".into()), ..NewVolume::default() });
+    for (address, expected) in [("", Err(ErrorKind::InUse)), ("192.0.2.9", Err(ErrorKind::InUse)), ("proxy", Ok(()))] {
+        export(&mut cluster, &NewExport { address: Some(address.into()), ..writer("one") }).unwrap();
+        assert_eq!(cluster.edit(|edit, _| plan_address(edit, "data", None)).map_err(|error| error.kind()), expected);
+    }
+}
