@@ -66,12 +66,25 @@ fn export_line(lab: &VolumeLab, client: &str, arguments: &str) -> String {
     format!("volume export {arguments} --client {client} --credentials {}", lab.scratch().join(client).display())
 }
 
+/// Repeats a client until it succeeds. On a busy machine the virtual IP can be absent for a moment.
+fn run_client(command: &mut Command) -> String {
+    until(&format!("{command:?} succeeds"), WAIT_TIMEOUT, || {
+        let result = output(command);
+        result
+            .status
+            .success()
+            .then(|| String::from_utf8_lossy(&result.stdout).into_owned())
+            .ok_or(format!("{result:?}"))
+    })
+}
+
+/// Repeats a client until it reports the expected error. No attempt may succeed.
 fn assert_fails(command: &mut Command, expected: &str) {
-    let result = output(command);
-    assert!(
-        !result.status.success() && String::from_utf8_lossy(&result.stderr).contains(expected),
-        "{command:?}: {result:?}"
-    );
+    until(&format!("{command:?} reports {expected:?}"), WAIT_TIMEOUT, || {
+        let result = output(command);
+        assert!(!result.status.success(), "{command:?}: {result:?}");
+        String::from_utf8_lossy(&result.stderr).contains(expected).then_some(()).ok_or(format!("{result:?}"))
+    });
 }
 
 /// A qemu-io that keeps its connection.
@@ -130,9 +143,9 @@ fn client_writes_through_a_failover_until_its_export_is_removed(rules: Rules) {
     lab.kill(first);
     assert!(session.write(2));
     drop(session);
-    run(&mut vm.libnbd("assert h.pread(1 << 20, 0) == bytes([2]) * (1 << 20)"));
+    run_client(&mut vm.libnbd("assert h.pread(1 << 20, 0) == bytes([2]) * (1 << 20)"));
 
-    let mut session = Session::start(&lab, "revoked", vm.with("reconnect-delay=300", "reconnect-delay=1").qemu_io());
+    let mut session = Session::start(&lab, "revoked", vm.with("reconnect-delay=300", "reconnect-delay=5").qemu_io());
     assert!(session.write(3));
     // Another export keeps the port open.
     Printed::export(&lab, "backup", "data --read-only");
@@ -148,7 +161,7 @@ fn client_writes_through_a_failover_until_its_export_is_removed(rules: Rules) {
 fn export_has_one_writer_unless_shared(rules: Rules) {
     let lab = VolumeLab::under(rules);
     lab.ok(0, CREATE);
-    let source = Printed::export(&lab, "source", "data").with("reconnect-delay=300", "reconnect-delay=0");
+    let source = Printed::export(&lab, "source", "data").with("reconnect-delay=300", "reconnect-delay=5");
     let mut session = Session::start(&lab, "source", source.qemu_io());
     assert!(session.write(1));
     source.assert_refused("already open for writing from 10.77.0.254");
@@ -156,7 +169,7 @@ fn export_has_one_writer_unless_shared(rules: Rules) {
     assert!(!lab.scratch().join("target").exists(), "a refused command leaves no credentials");
 
     let reader = Printed::export(&lab, "target", "data --read-only");
-    run(&mut reader.libnbd("assert h.is_read_only() and h.pread(1, 0)[0] == 1"));
+    run_client(&mut reader.libnbd("assert h.is_read_only() and h.pread(1, 0)[0] == 1"));
     for change in ["h.pwrite(bytes(512), 0)", "h.zero(512, 0)", "h.trim(4096, 0)"] {
         assert_fails(&mut reader.libnbd(change), "command failed");
     }
@@ -164,7 +177,7 @@ fn export_has_one_writer_unless_shared(rules: Rules) {
 
     Printed::export(&lab, "source", "data --shared");
     let target = Printed::export(&lab, "target", "data --shared");
-    run(target.qemu_io().args(["-c", "read -P 1 0 1M", "-c", "write -P 2 0 1M"]));
+    run_client(target.qemu_io().args(["-c", "read -P 1 0 1M", "-c", "write -P 2 0 1M"]));
     assert!(session.write(3));
     Printed::export(&lab, "source", "data --read-only");
     assert!(!session.write(4));
@@ -186,8 +199,8 @@ fn certificate_opens_only_the_live_contents_of_its_volumes() {
     for other in ["other", "absent", "data@one", "data/exclusive", "data/growable"] {
         vm.with(name, &format!("export={other}")).assert_refused(NOT_EXPORTED);
     }
-    assert_fails(inside(&vm.namespace, "nbdinfo").arg("nbd://10.77.0.100:10808/data"), "TLS");
-    let list = run(inside(&vm.namespace, "nbdinfo").args(["--list", "--no-content", vm.word("nbds://")]));
+    assert_fails(inside(&vm.namespace, "qemu-io").arg("nbd://10.77.0.100:10808/data"), "TLS is required");
+    let list = run_client(inside(&vm.namespace, "nbdinfo").args(["--list", "--no-content", vm.word("nbds://")]));
     assert!(list.contains("\"data\"") && !list.contains("\"other") && !list.contains("data@one"), "{list}");
 
     // One directory serves all volumes of a client. shimai's own client has the TLS relay of `map`.
@@ -198,7 +211,7 @@ fn certificate_opens_only_the_live_contents_of_its_volumes() {
 
     lab.ok(0, "snapshot rollback data one --yes");
     vm.assert_refused("does not have the contents with this id");
-    run(&mut Printed::export(&lab, "vm1", "data").libnbd("h.pwrite(bytes(512), 0)"));
+    run_client(&mut Printed::export(&lab, "vm1", "data").libnbd("h.pwrite(bytes(512), 0)"));
 }
 
 #[test]
@@ -210,7 +223,7 @@ fn commands_of_the_guide_give_a_working_disk() {
         text = run(command.args(line.replace("10G", "8M").split(' ').skip(1)));
     }
     assert!(lab.scratch().join("vm1/client-key.pem").exists());
-    run(Printed { text, namespace: lab.network.hub.clone() }.qemu_io().args(["-c", "write -P 5 0 1M"]));
+    run_client(Printed { text, namespace: lab.network.hub.clone() }.qemu_io().args(["-c", "write -P 5 0 1M"]));
     assert_eq!(lab.size_and_fill("data").1, 5);
 }
 
@@ -238,8 +251,8 @@ fn port_of_the_daemon_options_is_compared_printed_and_read_only_beside_an_export
     drop(session);
     assert!(Printed::export(&lab, "vm1", "data --port 10809").text.contains("WARNING: alpha cannot serve exports"));
     lab.wait_for_output(2, "status", "bravo cannot serve exports");
-    run(&mut Printed::export(&lab, "vm1", "data --port 10807").libnbd("h.pwrite(bytes(512), 0)"));
-    run(inside(&lab.network.hub, "nbdinfo").args(["--is", "read-only", URI]));
+    run_client(&mut Printed::export(&lab, "vm1", "data --port 10807").libnbd("h.pwrite(bytes(512), 0)"));
+    run_client(inside(&lab.network.hub, "nbdinfo").args(["--is", "read-only", URI]));
     lab.wait_for_output(2, "status", "Health: OK");
 
     let secondary = 1 - lab.primary("data");

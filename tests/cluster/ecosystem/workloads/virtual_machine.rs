@@ -16,7 +16,7 @@ use std::fs;
 const DISKS: [(&str, &str); 2] = [("data", "vda"), ("mapped", "nbd0")];
 
 /// How long requests wait for a connection. It covers a failover on a busy host, and delays the errors after a revocation.
-const RECONNECT_DELAY: &str = "reconnect-delay=45";
+const RECONNECT_DELAY: &str = "reconnect-delay=30";
 
 /// Writes files on the device `$d` until the first error, and lists each one that is durable.
 const WRITE_FILES: &str = "mkdir /$d && mkfs.ext4 -q /dev/$d && mount /dev/$d /$d && touch /$d.written &&
@@ -70,6 +70,7 @@ fn guest_writes_through_a_failover_and_loses_its_disks_with_their_exports() {
     lab.ok(0, CREATE);
     lab.ok(0, "volume create mapped --size 16M --copies 3 --vip 10.77.0.101/24");
     let guest = boot(&lab, &Printed::export(&lab, "hypervisor", "data"));
+    println!("the guest has booted");
     map(&lab, &guest, &Printed::export(&lab, "guest", "mapped"));
     let written = |device: &str| guest.sh(&format!("cat /{device}.written"));
     let assert_progress = || {
@@ -78,6 +79,7 @@ fn guest_writes_through_a_failover_and_loses_its_disks_with_their_exports() {
                 guest.sh(&format!("[ ! -e /{device}.ended ] || {{ cat /map.log; dmesg | tail -n 30; exit 1; }}"));
                 written(device).lines().count()
             });
+            println!("{device} accepts files");
         }
     };
     DISKS.iter().for_each(|(_, device)| drop(guest.sh(&format!("d={device}; {WRITE_FILES}"))));
