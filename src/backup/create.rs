@@ -233,13 +233,28 @@ fn why_images_ended(status: &ResourceStatus, created: &CheckpointStatus) -> Opti
     }
 }
 
+/// With more than two hosts, the Primary takes the backup, or the first current copy if the Primary has none.
+fn reason_to_use_other_copy(status: &ResourceStatus) -> Option<String> {
+    let is_current = status.volumes.iter().all(|it| it.disk == DiskState::UpToDate);
+    let connected = || status.peers.iter().filter(|peer| peer.is_connected());
+    let current = || connected().filter(|peer| peer.volumes.iter().all(|it| it.peer_disk == DiskState::UpToDate));
+    if status.role == Role::Primary && is_current {
+        return None;
+    }
+    let has_primary = status.role == Role::Primary || connected().any(|peer| peer.role == Role::Primary);
+    if !has_primary || current().any(|peer| peer.role == Role::Primary) {
+        return Some("with more than two hosts, the Primary takes the backup".to_owned());
+    }
+    let first =
+        current().filter(|peer| !is_current || peer.node_id < status.node_id).min_by_key(|peer| peer.node_id)?;
+    Some(format!("{} is {} and UpToDate, so it takes the backup", first.name, first.role))
+}
+
 /// Returns the reason why the peer should take the backup instead, if there is one. If two nodes are connected and at
 /// least one is UpToDate, exactly one of them gets `None`.
 fn reason_to_use_peer(status: &ResourceStatus) -> Option<String> {
     if status.peers.len() > 1 {
-        // Each node has checkpoints of its own, so only one node can continue a chain.
-        let is_serving = status.role == Role::Primary;
-        return (!is_serving).then(|| "with more than two hosts, the Primary takes the backup".to_owned());
+        return reason_to_use_other_copy(status);
     }
     let peer = status.peers.first()?;
     let is_peer_usable = peer.is_connected() && peer.volumes.iter().all(|it| it.peer_disk == DiskState::UpToDate);

@@ -71,15 +71,21 @@ pub(in crate::daemon) async fn to_primary(
     }
 }
 
-/// The Primary of a catalog volume, unless this node can do the work. Either node of a pair can.
-fn other_primary(node: &Node, name: &str) -> Option<String> {
+/// The Primary of a catalog volume, unless this node can do the work. Either node of a pair can. For the backup of a Primary
+/// without a current copy, a node that has one.
+fn other_primary(node: &Node, name: &str, job: &Job) -> Option<String> {
     let state = node.try_manager()?.current_state()?;
     let needs_primary = state.catalog().volumes.get(name)?.is_multi_copy || node.find(name).is_none();
-    catalog::holder(&state, name).filter(|primary| needs_primary && *primary != node.name()).map(str::to_owned)
+    let has_data = |primary: &&str| !matches!(job, Job::Backup(_)) || catalog::is_in_sync(&state, name, primary);
+    catalog::holder(&state, name)
+        .filter(has_data)
+        .or_else(|| catalog::job_runner(&state, name))
+        .filter(|primary| needs_primary && *primary != node.name())
+        .map(str::to_owned)
 }
 
 async fn relay(node: &Node, name: &str, job: Job, out: &ReplySink) -> Result<Option<Response>, RequestError> {
-    let Some(primary) = other_primary(node, name) else { return Ok(None) };
+    let Some(primary) = other_primary(node, name, &job) else { return Ok(None) };
     let id = random_u64().map_err(|source| RequestError::System { action: "get random bytes".into(), source })?;
     let mut question = Question::Start { id, job };
     loop {
@@ -94,9 +100,7 @@ async fn relay(node: &Node, name: &str, job: Job, out: &ReplySink) -> Result<Opt
             // This node's own refusal says where to run the command.
             Err(AskError::Unsupported { .. }) => return Ok(None),
             Err(why) => {
-                let message = format!(
-                    "the command was forwarded to {primary}, the Primary of {name}, and its outcome is unknown: {why}"
-                );
+                let message = format!("the command was forwarded to {primary}, and its outcome is unknown: {why}");
                 return Err(CatalogError::of(ErrorKind::OutcomeUnknown, message).next(format!("why {name}")).into());
             }
         }
@@ -158,7 +162,7 @@ async fn perform(node: &Node, job: Job, out: &Arc<ReplySink>) -> Result<(), Requ
         }
         Job::Backup(job) => {
             let (name, primary) = (&job.resource, node.name());
-            out.send(Response::Text(format!("{name}: the Primary takes the backup, into the directory on {primary}")))
+            out.send(Response::Text(format!("{name}: another node takes the backup, into the directory on {primary}")))
                 .await;
             backups::take(node, &job, out).await?;
             Ok(())

@@ -114,7 +114,7 @@ pub fn delete_schedule(edit: &mut Edit<'_>, volume: &str, job: JobKind) -> Resul
 #[must_use]
 pub fn job_runner<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a str> {
     let primary = holder(state, volume).filter(|node| is_online(state, node))?;
-    if copy_set(state, volume).is_some_and(|set| set.has_copy(primary)) {
+    if copy_set(state, volume).is_some() && super::is_in_sync(state, volume, primary) {
         return Some(primary);
     }
     let mut in_sync = state.grants.record(volume)?.counted.iter();
