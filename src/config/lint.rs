@@ -3,7 +3,7 @@
 //! Single options are checked where they are written. `relations` checks combinations of options after inheritance. The
 //! caller supplies the product's other limits in [`SupportedLimits`].
 
-mod copies;
+pub(super) mod copies;
 pub(super) mod foreign;
 mod relations;
 

@@ -41,6 +41,7 @@ use core::net::IpAddr;
 pub(crate) use copies::{CopySetError, MULTI_COPY_PEERS_MAX, Rules};
 pub use error::{ConfigError, ConfigErrorKind, Place, ResolveError};
 pub use files::{Files, MemoryFiles, Unreadable, default_file};
+pub(crate) use lint::copies::is_ignored_by_copies;
 pub use lint::foreign::lint_foreign;
 pub use lint::{Lint, SupportedLimits};
 pub use number::sectors;

@@ -161,6 +161,8 @@ pub enum Warning {
     FileSystemCannotGrow { node: String },
     #[error("WARNING: rebuild-after has no effect while {volume} has several sites")]
     RebuildHasNoEffect { volume: String },
+    #[error("WARNING: the option {option} has no effect, because {volume} follows the multi-copy rules")]
+    OptionHasNoEffect { volume: String, option: String },
     #[error(
         "WARNING: {volume} lacks a copy until the one on {node} catches up, which begins when that node and its disk are back"
     )]

@@ -2,20 +2,19 @@
 
 use super::Lints;
 use crate::config::copies::copy_set;
+use crate::config::options::OptionSpec;
 use crate::config::syntax::{Document, ResourceConfig};
 use crate::model::copies::CopySet;
 
 /// The options that only the two-copy rules use.
-const UNUSED_OPTIONS: &[&str] = &[
-    "after-sb-0pri",
-    "after-sb-1pri",
-    "after-sb-2pri",
-    "csums-alg",
-    "on-congestion",
-    "on-io-error",
-    "read-balancing",
-    "verify-alg",
-];
+const UNUSED_OPTIONS: &[&str] =
+    &["after-sb-0pri", "after-sb-1pri", "after-sb-2pri", "csums-alg", "on-congestion", "read-balancing", "verify-alg"];
+
+/// True if a multi-copy resource behaves as if the option did not have this value.
+pub(crate) fn is_ignored_by_copies(spec: &OptionSpec, value: &str) -> bool {
+    UNUSED_OPTIONS.contains(&spec.name) && spec.default != Some(value)
+        || (spec.name, value) == ("on-io-error", "pass_on")
+}
 
 pub(super) fn resource(document: &Document, resource: &ResourceConfig, lints: &mut Lints<'_>) {
     if let Some(message) = copy_set(document, &resource.name)
@@ -29,7 +28,7 @@ pub(super) fn resource(document: &Document, resource: &ResourceConfig, lints: &m
     let volumes = resource.volumes.iter().chain(resource.hosts.iter().flat_map(|host| &host.volumes));
     for line in sections.chain(connections).chain(volumes.map(|it| &it.disk_options)).flat_map(|options| &options.0) {
         let (option, name) = (line.spec.name, &resource.name);
-        if UNUSED_OPTIONS.contains(&option) && line.spec.default != Some(line.value.as_str()) {
+        if is_ignored_by_copies(line.spec, &line.value) {
             lints.report_once(
                 &line.place,
                 format!("{option} has no effect in {name}, which has more than two hosts or a quorum"),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::context::Context;
 use super::services;
 use super::wait::{Waiter, pending_removal};
-use super::warnings::{PlacementCheck, warn_of_absent_copies, warn_of_shared_zone};
+use super::warnings::{PlacementCheck, warn_of_absent_copies, warn_of_ignored_options, warn_of_shared_zone};
 use crate::api::action::{CreateVolume, SetVolume};
 use crate::api::{Action, ErrorKind, Note, Warning};
 use crate::cluster::catalog::{
@@ -49,6 +49,7 @@ pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action:
         _ => return Err(CatalogError::of(ErrorKind::Unsupported, "this version does not support the request")),
     }
     warn_of_absent_copies(context, &manager.consensus().latest(), name);
+    warn_of_ignored_options(context, &state, &manager.consensus().latest(), name);
     if let Some(placement) = placement {
         placement.warn(context, manager).await;
     }

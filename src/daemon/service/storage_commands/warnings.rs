@@ -9,6 +9,7 @@ use crate::cluster::commands::Hazard;
 use crate::cluster::state::{ClusterState, MemberKind};
 use crate::daemon::storage::pools;
 use crate::daemon::storage::probe;
+use crate::daemon::storage::volumes::definition::ignored_options;
 use crate::manager::Manager;
 
 /// What was found before a command that gives a volume new disks or hosts.
@@ -74,6 +75,16 @@ impl<'a> PlacementCheck<'a> {
 pub(super) fn warn_of_hazards(context: &Context, hazards: Vec<Hazard>) {
     for hazard in hazards {
         context.warn(Warning::PoolHazard { hazard: hazard.id.into(), description: hazard.sentence });
+    }
+}
+
+/// Warns of each option that a command has set without effect, or has deprived of its effect.
+pub(super) fn warn_of_ignored_options(context: &Context, before: &ClusterState, after: &ClusterState, name: &str) {
+    let [old, Some(new)] = [before, after].map(|state| state.catalog().volumes.get(name)) else { return };
+    if old.is_none_or(|old| old.options != new.options || !old.is_multi_copy) {
+        for option in ignored_options(new) {
+            context.warn(Warning::OptionHasNoEffect { volume: name.into(), option: option.into() });
+        }
     }
 }
 

@@ -194,6 +194,14 @@ pub(in crate::daemon) fn apply_options(volume: &mut Volume, options: &[(String, 
     Ok(())
 }
 
+/// The options of a multi-copy volume that only a pair uses.
+pub(in crate::daemon) fn ignored_options(volume: &Volume) -> impl Iterator<Item = &'static str> {
+    volume.options.iter().filter(|_| volume.will_be_multi_copy()).filter_map(|(key, value)| {
+        let spec = find_option(key.split_once('.')?.1).ok()?;
+        crate::config::is_ignored_by_copies(spec, value).then_some(spec.name)
+    })
+}
+
 fn find_option(name: &str) -> Result<&'static OptionSpec, CatalogError> {
     SECTIONS.into_iter().find_map(|section| options::find(section, name)).ok_or_else(|| {
         let known = SECTIONS.into_iter().flat_map(options::section).filter(|spec| spec.effect).map(|spec| spec.name);
