@@ -118,7 +118,7 @@ fn verify_names_the_outvoted_copies_and_repair_uses_the_majority() {
     lab.assert_refused(0, "verify --wait data", "the copy on alpha is outvoted: 4 KiB");
     assert!(lab.run(0, "differences data").contains("the copy on charlie is outvoted: 8 KiB"));
     lab.wait_for_output(1, "status", "12 KiB differ between the copies");
-    lab.assert_refused(0, "repair data --from alpha", "takes no --from");
+    lab.assert_refused(0, "repair data --from zulu", "zulu is not a node of data");
     assert!(lab.run(0, "repair data").contains("repaired 4 KiB on alpha"));
     lab.run(0, "verify --wait data");
     lab.wait_for_output(1, "timeline -1", "no blocks differ");
@@ -128,7 +128,7 @@ fn verify_names_the_outvoted_copies_and_repair_uses_the_majority() {
     // Three different contents have no majority.
     (1..3).for_each(|side| write_at(&lab.nodes[side].disks[0], UNUSED_OFFSET, &[side as u8; 4096]));
     lab.assert_refused(0, "verify --wait data", "without a majority");
-    lab.assert_refused(0, "repair data", "invalidate");
+    lab.assert_refused(0, "repair data", "--from");
     (1..3).for_each(|side| drop(lab.run(side, "invalidate data")));
     lab.check_copies();
 }
@@ -184,6 +184,7 @@ fn asynchronous_copy_never_holds_writes_and_a_force_there_states_the_loss() {
     ["alpha", "bravo"].into_iter().for_each(|node| drop(lab.run(0, &format!("node unstandby {node}"))));
     lab.check_copies();
     assert_eq!(read_at(&lab.nodes[0].disks[0], UNUSED_OFFSET, 4096), [9; 4096]);
+    assert!(lab.run(0, "split-brain show data").contains("undo snapshot: alpha as it was"));
 }
 
 #[test]
@@ -195,6 +196,10 @@ fn diskless_primary_serves_through_the_loss_of_a_copy() {
     move_to(&lab, 2);
     let mut nbd = open(&lab, 2);
     nbd.write(UNUSED_OFFSET, &[5; 4096]).expect("the copies take the write");
+    let backup = format!("backup --if-preferred data {}", lab.scratch().join("backups").display());
+    (1..3)
+        .for_each(|side| lab.wait_for_output(side, &backup, "alpha is Secondary and UpToDate, so it takes the backup"));
+    assert!(lab.run(0, &backup).contains("full"));
     for side in 0..2 {
         lab.kill(side);
         writer.wait_for(200, WAIT_TIMEOUT);

@@ -215,6 +215,7 @@ fn asynchronous_copy_lags_keeps_an_image_during_its_resync_and_takes_over() {
     });
     lab.network.heal();
     assert_eq!(lab.first_byte(2, "data@before-resync-charlie"), 1);
+    assert!(!lab.ok(2, "split-brain show data").contains("undo snapshot"), "the pool keeps the image");
     lab.ok(2, "resume-sync data");
     lab.wait_for_output(0, "timeline -1", "snapshot before-resync-charlie of data deleted");
 

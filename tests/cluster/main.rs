@@ -67,6 +67,7 @@ mod pools;
 mod probes;
 mod random;
 mod recipes;
+mod recovery;
 mod released_mount;
 mod reports;
 mod resize;
