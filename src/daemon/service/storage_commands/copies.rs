@@ -64,10 +64,24 @@ impl Run<'_> {
         let pool = request.pool.as_deref().unwrap_or_else(|| catalog::copy_pool(volume, old));
         let pool_on = |node: &str| (node == request.node && !request.is_diskless).then(|| pool.to_owned());
         let offers = probe::offers(&self.manager, before, Some(&needs), pool_on).await;
-        let id = self.context.commit(goal_of(&request), |edit| plan_add(edit, name, &request, &offers)).await?;
+        let converts_in_place = self.can_convert_in_place().await;
+        let plan = |edit: &mut Edit<'_>| {
+            if converts_in_place {
+                edit.require_safety_level();
+            }
+            plan_add(edit, name, &request, &offers)
+        };
+        let id = self.context.commit(goal_of(&request), plan).await?;
         self.finish(id, &if old.is_some() { OperationKind::ReplaceCopy } else { OperationKind::AddCopy })
             .await
             .map(drop)
+    }
+
+    /// Whether the volume is a served pair, and every member can convert it without stopping its services.
+    async fn can_convert_in_place(&self) -> bool {
+        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let is_pair = before.catalog().volumes.get(name).is_some_and(|volume| !volume.is_multi_copy);
+        is_pair && catalog::holder(before, name).is_some() && self.manager.supports_safety_level().await
     }
 
     pub(super) async fn remove_copy(&self, node: &str) -> Outcome {
@@ -129,9 +143,13 @@ impl Run<'_> {
 
     pub(super) async fn convert(&self, is_multi_copy: bool) -> Outcome {
         let name = self.waiter.name;
+        let converts_in_place = self.can_convert_in_place().await;
         let plan = |edit: &mut Edit<'_>| {
             if !is_multi_copy {
                 return catalog::plan_convert(edit, name).map(Some);
+            }
+            if converts_in_place {
+                edit.require_safety_level();
             }
             let (id, mut volume) = (catalog::plan_convert_to_multi_copy(edit, name)?, edit.volume(name)?.clone());
             volume.is_multi_copy = true;
