@@ -141,3 +141,16 @@ fn no_device_or_attachment_is_left_after_a_kill_during_attach_or_detach() {
         assert_first_line(&cluster, 0, point);
     }
 }
+
+#[test]
+fn conversion_is_undone_for_an_attached_fuse_device_and_restarts_a_mounted_one() {
+    let cluster = with_volume(Rules::Pair);
+    cluster.sh(0, "shimai volume attach data");
+    assert_refused(&cluster, 2, "volume convert data --multi-copy", "data is attached on alpha");
+    cluster.sh(0, "mkfs.ext4 -q /dev/shimai/data; shimai volume detach data; shimai volume set data --mount /srv/data");
+    cluster.sh(0, "echo kept >/srv/data/file; shimai volume convert data --multi-copy");
+    cluster.wait(
+        0,
+        "shimai volume move data alpha; grep kept /srv/data/file; echo new >/srv/data/file; sync /srv/data/file",
+    );
+}

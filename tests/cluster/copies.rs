@@ -234,7 +234,7 @@ fn three_hosts_are_refused_without_grants_or_a_complete_mesh() {
 }
 
 #[test]
-fn options_change_online_and_only_a_secondary_replaces_its_daemon() {
+fn options_change_online_and_a_secondary_replaces_its_daemon() {
     let mut lab = CopyLab::unstarted(THREE_COPIES, MAJORITY).started();
     let writer = lab.writer(455);
     lab.nodes.iter().for_each(|node| node.edit_config("ko-count 40;", "ko-count 41;"));
@@ -251,7 +251,7 @@ fn options_change_online_and_only_a_secondary_replaces_its_daemon() {
     assert!(lab.run(0, &format!("backup data {backups}")).contains("full"));
     assert!(lab.run(0, &format!("backup data {backups}")).contains("incremental"));
 
-    lab.assert_refused(0, "replace-daemon", "resource move data NODE --promoted");
+    lab.wait_for_output(0, "replace-daemon --dry-run", "can be replaced");
     lab.nodes[2].replace_daemon();
     writer.wait_for(100, WAIT_TIMEOUT);
     lab.wait_in_sync();

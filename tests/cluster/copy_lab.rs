@@ -247,7 +247,7 @@ impl CopyLab {
             }
             let is_detached = self.nodes[side].try_status().is_ok_and(|it| it.volumes[0].disk == DiskState::Diskless);
             if is_detached && self.hosts[side] != Host::Diskless {
-                // This is refused until a Primary has given up its role.
+                // This is refused while the disk still fails.
                 self.try_run(side, "attach data");
             }
         }

@@ -1,4 +1,4 @@
-//! A disk that is full or dead when the cluster starts its volume. The volume runs Diskless there, and `attach` brings it back.
+//! A disk that is full or dead. The volume runs Diskless there, and `attach` brings it back.
 
 use crate::copy_lab::{CopyLab, THREE_COPIES};
 use crate::crash_rig::disk::{Disk, Health};
@@ -61,5 +61,26 @@ fn one_of_three_copies_starts_diskless_on_a_failing_disk_and_returns_by_attach()
         disks[side].set(Health::Healthy);
         lab.recover(|| writer.acknowledged());
     }
+    lab.finish(writer);
+}
+
+#[test]
+fn primary_of_three_copies_continues_without_its_disk_and_resyncs_it() {
+    let mut lab = CopyLab::unstarted(THREE_COPIES, "");
+    let disk = Disk::over(&lab.nodes[0].disks[0], 1);
+    lab = lab.started();
+    let writer = lab.writer(458);
+    for (health, reason) in FAULTS {
+        disk.set(health);
+        lab.wait_for_output(0, "dstate data", "Diskless");
+        writer.wait_for(200, WAIT_TIMEOUT);
+        let why = lab.try_run(0, "why data").out;
+        assert!(why.contains(reason) && why.contains("shimai attach data"), "{why}");
+        lab.assert_refused(0, "replace-daemon", "disk");
+        disk.set(Health::Healthy);
+        lab.recover(|| writer.acknowledged());
+        assert_eq!((lab.serving(), writer.sessions()), (0, 1), "the client has noticed nothing");
+    }
+    lab.kill(0);
     lab.finish(writer);
 }

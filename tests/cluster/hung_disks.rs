@@ -31,9 +31,14 @@ fn primary_leaves_its_disk_and_takes_it_back(copies: usize, inject: impl Fn(&Fau
     inject(&pools[faulty]);
     lab.wait_for_output(faulty, "why data", "is attached again automatically");
     writer.wait_for(2000, WAIT_TIMEOUT);
-    lab.wait_for_output(faulty, "role data", "Secondary");
+    if copies == 2 {
+        lab.wait_for_output(faulty, "role data", "Secondary");
+    }
     pools[faulty].recover();
     lab.wait_for_output(faulty, "dstate data", "UpToDate/UpToDate");
+    if copies > 2 {
+        assert_eq!((lab.primary("data"), writer.sessions()), (faulty, 1), "the client has noticed nothing");
+    }
     check_data(&lab, writer);
 }
 

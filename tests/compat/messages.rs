@@ -42,6 +42,14 @@ fn storage_report_keeps_every_field() {
 }
 
 #[test]
+fn records_of_a_restart_in_place_keep_every_field() {
+    use crate::samples::assert_survives;
+    use shimai::cluster::catalog::{GrantChange, Operation};
+    let fixture = include_bytes!("fixtures/restart-in-place.json");
+    assert_survives::<(Operation, GrantChange, shimai::replica::ResumeRecord)>("the records", fixture);
+}
+
+#[test]
 fn catalog_with_absent_hosts_keeps_every_field() {
     let fixture = include_bytes!("fixtures/catalog-absent-hosts.json");
     crate::samples::assert_survives::<shimai::cluster::catalog::Catalog>("the catalog", fixture);

@@ -11,7 +11,7 @@ use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::model::time::Instant;
 use crate::replica::refusal::Refusal;
 
-/// The pause after a first fault, which lets the role move. It doubles with each further fault.
+/// The pause after a first fault, which lets the role of a pair move. It doubles with each further fault.
 const DELAY_MIN: Duration = Duration::from_secs(5);
 const DELAY_MAX: Duration = Duration::from_secs(600);
 /// The longest pause after a failed attempt, which has disturbed no client.

@@ -32,6 +32,10 @@ const FAST_COUNTED_TIME: Hardware = Hardware {
     command_timeout: Duration::from_secs(1800),
 };
 
+fn kills() -> u32 {
+    std::env::var("SHIMAI_DEVICE_KILLS").map_or(2, |text| text.parse().expect("it is a number"))
+}
+
 /// A machine in which a script has set up its daemons.
 struct Guest {
     machine: Machine,
@@ -83,9 +87,8 @@ impl Guest {
     }
 
     fn survives_kills_and_an_upgrade(&self) {
-        let kills = std::env::var("SHIMAI_DEVICE_KILLS").map_or(2, |text| text.parse().expect("it is a number"));
         self.step("begin_load");
-        (0..kills).for_each(|_: u32| self.step("kill_and_restart"));
+        (0..kills()).for_each(|_| self.step("kill_and_restart"));
         self.step("upgrade");
         self.step("check_load");
         self.step("peer_promoted");
@@ -135,6 +138,26 @@ fn managed_mount_survives_an_upgrade() {
             guest.step(step);
         }
     }
+}
+
+fn three_copies_keep_their_device(front_end: &'static str) {
+    let guest = Guest::boot_on(FAST_COUNTED_TIME, front_end);
+    guest.step("form_cluster_of_three");
+    guest.step("convert_under_load");
+    (0..kills()).for_each(|_| guest.step("kill_and_restart_member"));
+    for step in ["upgrade_member", "lose_and_regain_disk", "check_volume_load", "diskless_attachment"] {
+        guest.step(step);
+    }
+}
+
+#[test]
+fn ext4_on_ublk_survives_a_third_copy_kills_an_upgrade_and_the_loss_of_its_disk() {
+    three_copies_keep_their_device("ublk");
+}
+
+#[test]
+fn ext4_on_nbd_survives_a_third_copy_kills_an_upgrade_and_the_loss_of_its_disk() {
+    three_copies_keep_their_device("nbd");
 }
 
 /// Runs steps on a cluster of three nodes with an LVM thin pool.

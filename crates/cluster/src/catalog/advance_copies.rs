@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The rules of a resource are fixed while it runs. So a change between the two-copy and the multi-copy rules stops
-//! the volume, and starts its grant record again from the generation that the stopped disks then have.
+//! the replicas (`in_place`), and starts its grant record again from the generation that the stopped disks then have.
 
 use std::collections::BTreeSet;
 

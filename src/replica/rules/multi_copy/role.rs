@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A promotion asks no peer and does not wait for the reply gate. Invariants: each period begins with no copy compared. A
-//! Primary that has lost its source never gets one again in that period.
+//! Primary that has lost its last source never gets one again in that period.
 
 use super::diskless::SOURCE_WAIT;
 use super::link::is_consistent;
