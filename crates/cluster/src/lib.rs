@@ -22,9 +22,6 @@ pub mod fencing;
 pub mod grants;
 mod released;
 pub mod report;
-#[cfg(test)]
-#[path = "../../../tests/compat/samples.rs"]
-mod samples;
 mod scheduler;
 pub mod state;
 pub mod status;

@@ -9,6 +9,8 @@ mod model;
 mod node_choice;
 mod operations;
 mod requests;
+#[path = "../../../../../tests/compat/samples.rs"]
+mod samples;
 mod snapshot_parts;
 mod transactions;
 mod users;

@@ -112,5 +112,5 @@ fn entry_has_only_the_changed_resources_once_all_members_can_apply_that() {
 #[test]
 fn transactions_and_stored_records_of_level_3_keep_every_field() {
     type Sample = (crate::state::catalog::transaction::Transaction, crate::grants::GrantLedger);
-    crate::samples::assert_samples_survive::<Sample>("0.3.0/members/catalog");
+    samples::assert_samples_survive::<Sample>("0.3.0/members/catalog");
 }
