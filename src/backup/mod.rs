@@ -27,9 +27,6 @@ use crate::client::admin::collect_responses;
 use crate::control::status::ResourceStatus;
 use crate::control::{Request, Response, Verb};
 
-/// The cluster command that asks a daemon to forward a [`Job`] to the Primary. If it does not, it sends no output.
-pub(crate) const FORWARD_COMMAND: &str = "backup-on-primary";
-
 /// Which backup to take.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Job {

@@ -25,7 +25,7 @@ pub use error::ApiError;
 pub use id::{Id, InvalidId};
 pub use notice::{Described, Note, Warning};
 pub use reply::{Change, Progress, Reply};
-pub use request::{ChangeOptions, OperationQuery, PrepareRestore, Request, Selection, Watch};
+pub use request::{ChangeOptions, ForwardBackup, OperationQuery, PrepareRestore, Request, Selection, Watch};
 pub use shimai_model::error_kind::ErrorKind;
 
 /// Constructs a non-exhaustive struct like a literal whose other fields have their defaults, such as

@@ -137,6 +137,10 @@ pub enum Note {
     ScheduleChanged { job: Job, volume: String },
     #[error("the {job} schedule of {volume} is unchanged")]
     ScheduleUnchanged { job: Job, volume: String },
+    #[error("{volume}: another node takes the backup, into the directory on {node}")]
+    BackupForwarded { volume: String, node: String },
+    #[error("{line}")]
+    BackupOutput { line: String },
     #[error("deleted the {job} schedule of {volume}")]
     ScheduleDeleted { job: Job, volume: String },
     /// A kind that a later release has added.

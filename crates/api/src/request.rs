@@ -42,6 +42,8 @@ pub enum Request {
     Definition(String),
     /// Checks that `restore` may overwrite a resource. The reply is `Change`.
     PrepareRestore(PrepareRestore),
+    /// Has another node take a backup. The reply is `Change`, which is unchanged if no other node can take it.
+    ForwardBackup(ForwardBackup),
 }
 
 impl Request {
@@ -129,4 +131,19 @@ pub struct PrepareRestore {
     pub force: bool,
     /// Whether the writes begin now, so that the contents get a new id.
     pub begins: bool,
+}
+
+/// Has a node with a current copy take the backup of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ForwardBackup {
+    /// The volume's name.
+    pub volume: String,
+    /// The absolute path of an existing directory on that node.
+    pub directory: String,
+    /// Begin a new chain.
+    pub full: bool,
+    /// How many backups to keep. The default is all.
+    pub keep: Option<u32>,
 }

@@ -6,12 +6,11 @@ use std::io::Stderr;
 use anyhow::Result;
 
 use super::{Backup, daemon};
-use crate::backup::{FORWARD_COMMAND, Job, Output, take};
-use crate::cli::administer::print_failure;
+use crate::api::{ErrorKind, ForwardBackup, Reply, Request, build};
+use crate::backup::{Job, Output, take};
 use crate::cli::arguments::Common;
-use crate::cli::client::{manager_request, send_request};
 use crate::cli::progress::{Progress, ProgressLine};
-use crate::control::Response;
+use crate::cli::storage;
 use crate::model::state::DiskState;
 
 pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
@@ -25,37 +24,30 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     let (daemon, printer) = (daemon(common), Printer::new("backup"));
     let has_data =
         daemon.status(&job.resource).is_ok_and(|status| status.volumes.iter().all(|it| it.disk == DiskState::UpToDate));
-    if !has_data
-        && !job.if_preferred
-        && let Some(exit) = on_primary(common, &job, &printer)?
-    {
-        return Ok(exit);
+    if !has_data && !job.if_preferred && on_primary(common, &job, &printer)? {
+        return Ok(0);
     }
     take(&daemon, &job, &|output| printer.print(output)).map(|()| 0)
 }
 
-/// Has the Primary take the backup, and returns the exit code. `None` if the daemon does not forward it.
-fn on_primary(common: &Common, job: &Job, printer: &Printer) -> Result<Option<u8>> {
-    let json = serde_json::to_string(&Job { directory: std::path::absolute(&job.directory)?, ..job.clone() })?;
-    let mut responses =
-        send_request(&common.socket(), manager_request([FORWARD_COMMAND, &json]), common.deadline(true))?;
-    let mut exit = None;
-    while let Some(response) = responses.next_response()? {
-        match response {
-            Response::Text(text) => {
-                exit = Some(0);
-                printer.print(Output::Summary(text));
-            }
-            Response::Progress { percent: Some(percent), .. } => printer.print(Output::Percent(percent)),
-            // Before any output, the backup on this node gives the better reason. An older daemon fails in that way too.
-            failure @ (Response::Refused { .. } | Response::Failed { .. }) if exit.is_some() => {
-                let _ = printer.line.borrow_mut().clear();
-                exit = Some(print_failure(&mut std::io::stderr(), &job.resource, failure));
-            }
-            _ => {}
+/// Has the Primary take the backup. Returns false if the daemon does not forward it.
+fn on_primary(common: &Common, job: &Job, printer: &Printer) -> Result<bool> {
+    let (volume, directory) = (job.resource.clone(), std::path::absolute(&job.directory)?);
+    // JSON cannot carry another path.
+    let Ok(directory) = directory.into_os_string().into_string() else { return Ok(false) };
+    let request =
+        Request::ForwardBackup(build!(ForwardBackup { volume, directory, full: job.is_full, keep: job.keep }));
+    let reply = storage::call(&common.socket(), &request, common.deadline(true), &mut |progress| {
+        progress.percent.into_iter().for_each(|percent| printer.print(Output::Percent(percent)));
+    });
+    match reply {
+        Ok(Reply::Change(change)) => {
+            change.lines().for_each(|line| printer.print(Output::Summary(line.to_owned())));
+            Ok(change.changed)
         }
+        Err(error) if error.kind != ErrorKind::Unsupported => Err(error.into()),
+        _ => Ok(false),
     }
-    Ok(exit)
 }
 
 /// Prints the lines and the progress of a backup or a restore. Progress is optional, so its write errors are ignored.

@@ -8,6 +8,8 @@ use crate::api::view::VolumeView;
 use crate::api::{ApiError, ErrorKind, Reply, Request};
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::node::Node;
+use crate::daemon::storage::forward;
+use crate::watch::storage_view::api_error;
 
 /// The sender of a request, as its transport has authenticated it.
 #[derive(Clone, Debug)]
@@ -37,7 +39,7 @@ pub(in crate::daemon) fn call<'a>(
 ) -> Pin<Box<dyn Future<Output = Result<Reply, ApiError>> + Send + 'a>> {
     Box::pin(async move {
         let mut reply = match request {
-            Request::Definition(_) | Request::PrepareRestore(_) if !caller.is_local => {
+            Request::Definition(_) | Request::PrepareRestore(_) | Request::ForwardBackup(_) if !caller.is_local => {
                 return Err(ApiError::new(ErrorKind::Denied, "this request is accepted only on the admin socket"));
             }
             Request::Change { action, options } => {
@@ -45,6 +47,9 @@ pub(in crate::daemon) fn call<'a>(
             }
             Request::PrepareRestore(check) => {
                 Reply::Change(Box::new(storage_commands::prepare_restore(node, &check).await?))
+            }
+            Request::ForwardBackup(job) => {
+                Reply::Change(Box::new(forward::take_backup(node, job, progress).await.map_err(api_error)?))
             }
             query => views::answer(node, &query, progress).await?,
         };

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use super::backups;
 use super::node::Node;
+use crate::api::{Change, ForwardBackup, Note, build};
 use crate::backup;
 use crate::cluster::catalog::{self, CatalogError};
 use crate::control::{Request, Response, Verb};
@@ -60,15 +61,44 @@ pub(in crate::daemon) async fn to_primary(
     request: &Request,
     out: &ReplySink,
 ) -> Result<Option<Response>, RequestError> {
-    match (request.verb, &request.resource, &request.options.words[..]) {
-        (Verb::Verify, Some(name), _) => relay(node, name, Job::Verify(Box::new(request.clone())), out).await,
-        (Verb::Cluster, _, [command, job]) if command == backup::FORWARD_COMMAND => {
-            let job: backup::Job = serde_json::from_str(job).map_err(|error| CatalogError::usage(error.to_string()))?;
-            let name = job.resource.clone();
-            Ok(Some(relay(node, &name, Job::Backup(job), out).await?.unwrap_or_else(Response::done)))
-        }
-        _ => Ok(None),
+    let (Verb::Verify, Some(name)) = (request.verb, &request.resource) else { return Ok(None) };
+    let job = Job::Verify(Box::new(request.clone()));
+    let Some(primary) = other_primary(node, name, &job) else { return Ok(None) };
+    Ok(relay(node, name, &primary, job, out, None).await?)
+}
+
+/// Has another node take a backup. The result is unchanged if none can.
+pub(in crate::daemon) async fn take_backup(
+    node: &Node,
+    request: ForwardBackup,
+    out: &ReplySink,
+) -> Result<Change, CatalogError> {
+    let ForwardBackup { volume, directory, full, keep, .. } = request;
+    if !directory.starts_with('/') || keep == Some(0) {
+        return Err(CatalogError::usage("a backup needs an absolute directory, and must keep at least one backup"));
     }
+    let job = Job::Backup(backup::Job {
+        resource: volume.clone(),
+        directory: directory.into(),
+        is_full: full,
+        if_preferred: false,
+        keep,
+    });
+    let Some(primary) = other_primary(node, &volume, &job) else { return Ok(Change::default()) };
+    let mut lines = Vec::new();
+    let Some(last) = relay(node, &volume, &primary, job, out, Some(&mut lines)).await? else {
+        return Ok(Change::default());
+    };
+    if let Some(why) = last.complaint() {
+        return Err(CatalogError::of(
+            ErrorKind::Failed,
+            format!("the backup of {volume} was forwarded to {primary}, and has failed there: {why}"),
+        ));
+    }
+    let notes = [Note::BackupForwarded { volume, node: primary }]
+        .into_iter()
+        .chain(lines.into_iter().map(|line| Note::BackupOutput { line }));
+    Ok(build!(Change { changed: true, notes: notes.map(Into::into).collect() }))
 }
 
 /// The Primary of a catalog volume, unless this node can do the work. Either node of a pair can. For the backup of a Primary
@@ -84,24 +114,34 @@ fn other_primary(node: &Node, name: &str, job: &Job) -> Option<String> {
         .map(str::to_owned)
 }
 
-async fn relay(node: &Node, name: &str, job: Job, out: &ReplySink) -> Result<Option<Response>, RequestError> {
-    let Some(primary) = other_primary(node, name, &job) else { return Ok(None) };
+/// Runs a job on `primary`. Its text goes to `lines` if that is given, and all other output to `out`.
+async fn relay(
+    node: &Node,
+    name: &str,
+    primary: &str,
+    job: Job,
+    out: &ReplySink,
+    mut lines: Option<&mut Vec<String>>,
+) -> Result<Option<Response>, CatalogError> {
     let id = random_u64().map_err(|source| RequestError::System { action: "get random bytes".into(), source })?;
     let mut question = Question::Start { id, job };
     loop {
         let manager = membership::manager(node).await?;
         let next: Result<Option<Response>, _> =
-            member_calls::ask(&manager, &primary, TOPIC, &question, CALL_TIMEOUT).await;
+            member_calls::ask(&manager, primary, TOPIC, &question, CALL_TIMEOUT).await;
         drop(manager);
         match next {
             Ok(Some(response)) if response.ends_answer() => return Ok(Some(response)),
-            Ok(Some(response)) => out.send(response).await,
+            Ok(Some(response)) => match (response, &mut lines) {
+                (Response::Text(line), Some(lines)) => lines.push(line),
+                (response, _) => out.send(response).await,
+            },
             Ok(None) => {}
             // This node's own refusal says where to run the command.
             Err(AskError::Unsupported { .. }) => return Ok(None),
             Err(why) => {
                 let message = format!("the command was forwarded to {primary}, and its outcome is unknown: {why}");
-                return Err(CatalogError::of(ErrorKind::OutcomeUnknown, message).next(format!("why {name}")).into());
+                return Err(CatalogError::of(ErrorKind::OutcomeUnknown, message).next(format!("why {name}")));
             }
         }
         question = Question::Next { id };
@@ -161,9 +201,6 @@ async fn perform(node: &Node, job: Job, out: &Arc<ReplySink>) -> Result<(), Requ
             }
         }
         Job::Backup(job) => {
-            let (name, primary) = (&job.resource, node.name());
-            out.send(Response::Text(format!("{name}: another node takes the backup, into the directory on {primary}")))
-                .await;
             backups::take(node, &job, out).await?;
             Ok(())
         }
