@@ -22,7 +22,7 @@ fn disk(lab: &VolumeLab, side: usize) -> PathBuf {
 /// The first byte of a node's undo snapshot.
 fn undo_byte(lab: &VolumeLab, side: usize) -> u8 {
     lab.wait_for_output(side, "split-brain undo data", "is exported");
-    lab.first_byte(side, "data@undo")
+    lab.first_byte(side, "data/before-split-brain")
 }
 
 fn repair_from_a_named_copy_saves_what_it_overwrites(rules: Rules) {
@@ -158,6 +158,7 @@ fn restored_image_of_a_copy_gets_a_full_resync() {
     lab.kill(side);
     write_at(&path, 0, &image);
     lab.start(side, None);
-    lab.wait_for_output(side, "wait-sync data", "");
+    until("the copy is resynced", WAIT_TIMEOUT, || (read_at(&path, 15 << 20, 1) == [8]).then_some(()).ok_or("not yet"));
+    lab.ok(side, "wait-sync data");
     lab.assert_copies_equal("data");
 }

@@ -211,7 +211,7 @@ impl VolumeLab {
     }
 
     pub(crate) fn socket(&self, side: usize, export: &str) -> PathBuf {
-        let volume = export.split('@').next().unwrap_or(export);
+        let volume = export.split(['@', '/']).next().unwrap_or(export);
         self.nodes[side].run_dir().join(format!("{volume}.nbd"))
     }
 

@@ -110,7 +110,7 @@ pub fn delete_schedule(edit: &mut Edit<'_>, volume: &str, job: JobKind) -> Resul
 }
 
 /// The node that runs a volume's jobs: an in-sync Secondary if there is one, else the Primary. `None` while the volume
-/// has no Primary. A multi-copy volume prefers its Primary, where a verify must run, unless that is diskless.
+/// has no Primary. A multi-copy volume prefers its Primary, where a verify must run, if that has a current copy.
 #[must_use]
 pub fn job_runner<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a str> {
     let primary = holder(state, volume).filter(|node| is_online(state, node))?;
