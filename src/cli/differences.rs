@@ -24,7 +24,7 @@ pub enum DifferenceCommand {
     Repair {
         /// RESOURCE or RESOURCE/VOLUME
         target: Target,
-        /// The node that has the right data; it may be the Secondary. With more than two copies, the majority decides
+        /// The node that has the right data; it may be the Secondary. Without it, the majority of three or more copies decides
         #[arg(long, value_name = "NODE")]
         from: Option<String>,
         /// Do not save the overwritten blocks for `split-brain undo`

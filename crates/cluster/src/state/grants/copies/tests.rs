@@ -207,6 +207,14 @@ fn replaced_copy_leaves_only_when_its_replacement_is_ready() {
 }
 
 #[test]
+fn advance_keeps_its_stored_form() {
+    let stored = r#"{"advance":{"claim":{"epoch":2,"incarnation":{"counter":1,"random":1},"version":3}}}"#;
+    let entry: CopyEntry = serde_json::from_str(stored).unwrap();
+    assert!(matches!(entry, CopyEntry::Advance { .. }));
+    assert_eq!(serde_json::to_string(&entry).unwrap(), stored);
+}
+
+#[test]
 fn stored_entries_apply_and_give_the_stored_record() {
     use serde_json::{Value, json};
     let fixture = include_str!("../../../../../../tests/compat/fixtures/multi-copy-record.json");
