@@ -81,7 +81,8 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
 fn is_unavailable(edit: &Edit<'_>, name: &str, volume: &Volume, node: &str) -> bool {
     !is_online(edit.state, node)
         || volume.is_unprepared(node)
-        || has_lost_disk(edit.state, name, node)
+        // A Primary continues without its disk, and the ban of an unprepared host would stop it.
+|| has_lost_disk(edit.state, name, node) && holder(edit.state, name) != Some(node)
         || resources::has_flag(&edit.configuration(), node, "standby")
 }
 
