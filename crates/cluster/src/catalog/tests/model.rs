@@ -246,7 +246,12 @@ impl Model {
             assert!(volume.copies.is_empty() || !in_sync.is_empty(), "{name} has no copy in sync");
             assert!(in_sync.iter().all(|node| volume.copies.contains_key(*node)));
             let set = copy_set(&self.cluster.state, name);
-            assert_eq!(set.is_some(), volume.is_multi_copy, "the catalog and the record disagree on the rules");
+            let is_created = !volume.copies.is_empty();
+            assert_eq!(
+                set.is_some(),
+                volume.is_multi_copy && is_created,
+                "the catalog and the record disagree on the rules"
+            );
             if let Some(set) = set {
                 assert!(set.copies().map(|(node, _)| node).eq(volume.copies.keys()));
                 assert_eq!((set.hosts.len(), set.check()), (volume.hosts().count(), Ok(())));
