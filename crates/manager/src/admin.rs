@@ -222,6 +222,9 @@ impl Manager {
         };
         change.sentence = [vec![summary.to_owned()], difference.clone()].concat().join("\n");
         self.announce_stops(&mut change);
+        if !change.hints.is_empty() {
+            change.hints.insert(0, "without --dry-run, the command would report:".into());
+        }
         change.hints.push("this was a dry run, so nothing has changed".into());
         AdminReply { difference: Some(difference), ..AdminReply::new(change_summary(&change), is_changed) }
     }
