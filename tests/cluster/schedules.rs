@@ -190,7 +190,7 @@ fn snapshots_taken_while_the_clock_was_ahead_expire_first(rules: Rules) {
 #[test]
 fn member_without_a_copy_forwards_verify_repair_and_backup_to_the_primary() {
     let lab = VolumeLab::with_nodes(4);
-    lab.ok(0, "volume create data --size 2M --copies 3");
+    lab.ok(0, "volume create data --size 2M --nodes alpha,bravo,charlie");
     lab.wait_until_idle();
     lab.fill("data", 7);
     let primary = lab.primary("data");
