@@ -97,6 +97,10 @@ async fn operation(node: &Arc<Node>, query: &OperationQuery, out: &ReplySink) ->
     let (id, mut states) = (query.id.0, membership::manager(node).await?.consensus().state());
     let _ = timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|it| it.catalog().request(id).is_some()).await.is_ok() })
         .await;
+    if states.borrow().catalog().request(id).is_none() {
+        // Without quorum, this member cannot know that there is no such operation.
+        membership::manager(node).await?.writable_state().await?;
+    }
     let state = if query.wait { wait_for_request(node, id, out).await? } else { Arc::clone(&states.borrow()) };
     Ok(Reply::Operation(Box::new(operation_view(&state, request_record(&state, id)?))))
 }
