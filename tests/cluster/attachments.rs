@@ -69,7 +69,7 @@ fn attached_volume_stays_on_its_node_and_grows_and_is_snapshotted(rules: Rules) 
     }
     assert_refused(&cluster, 1, "attach-device data", "volume detach data");
     assert_refused(&cluster, 2, "volume detach data", "a mount at /srv/data");
-    cluster.sh(2, "shimai constraint location add likes data-clone alpha INFINITY role=Promoted --wait");
+    cluster.sh(2, "shimai constraint location add likes data-clone alpha INFINITY role=Promoted");
     cluster.sh(2, "shimai volume grow data --size 48M");
     cluster.wait(1, "test $(blockdev --getsize64 /dev/shimai/data) = $((48 << 20))");
 
