@@ -342,6 +342,7 @@ snapshot D of R deleted
 snapshot of R failed: D
 snapshot D of R stored on N
 snapshot D of R lost on N
+change of R requested on N by D
 volume R rolled back to snapshot D
 backup of R finished on N: D
 backup of R failed on N: D
