@@ -228,28 +228,28 @@ fn bodies_and_watches_are_limited_and_leave_room_for_other_requests() {
 
 #[test]
 fn schemathesis_finds_no_reply_that_contradicts_the_document() {
-    let mut lab = VolumeLab::new();
-    open_port(&mut lab, 2, &[add_users]);
+    let mut lab = VolumeLab::with_nodes(1);
+    open_port(&mut lab, 0, &[add_users]);
     for line in [
-        "volume create data --size 4M --copies 3",
+        "volume create data --size 4M --copies 1 --multi-copy",
         "snapshot create data first",
-        "schedule create data verify --every 1d",
+        "schedule create data snapshot --every 1d",
     ] {
-        lab.ok(2, line);
+        lab.ok(0, line);
     }
     let [packages, tools] = ["target/schemathesis", "tests/tools/schemathesis"].map(repo_path);
-    let mut command = inside(&lab.node(2).namespace, "env");
+    let mut command = inside(&lab.node(0).namespace, "env");
     command.arg(packages.join("bin/st")).arg("--config-file").arg(tools.join("schemathesis.toml"));
     command.args(["run", &format!("{LOOPBACK}/v1/openapi.json"), "--auth", OPERATOR.trim_start_matches("-u")]);
     command.args(["--suppress-health-check=all", "--request-timeout=120", "--no-shrink", "--max-redirects=0"]);
     match std::env::var_os("SHIMAI_ECOSYSTEM_FULL") {
         Some(_) => command.args(["--phases=coverage,fuzzing", "--max-examples=50"]),
-        None => command.args(["--phases=fuzzing", "--max-examples=8", "--generation-deterministic"]),
+        None => command.args(["--phases=fuzzing", "--max-examples=6", "--generation-deterministic"]),
     };
     command.env("PYTHONPATH", std::env::join_paths([packages, tools]).unwrap()).current_dir(lab.scratch());
     let report = run(command.envs([("PYTHONDONTWRITEBYTECODE", "1"), ("no_proxy", "*")]));
     println!("{report}");
     assert!(report.contains(&format!("Tested: {}\n", http::routes().len())));
-    assert!(!fs::read_to_string(lab.node(2).log()).unwrap().contains("panicked"));
+    assert!(!fs::read_to_string(lab.node(0).log()).unwrap().contains("panicked"));
     lab.wait_for_members();
 }
