@@ -92,7 +92,7 @@ impl MultiCopyState {
         if self.is_synchronized(peer) {
             let node = self.node_of(peer);
             self.volumes.iter_mut().for_each(|volume| volume.comparisons.on_compared(node));
-            self.inherited = None;
+            self.earlier.inherited = None;
             self.read_from(out, peer);
         }
     }

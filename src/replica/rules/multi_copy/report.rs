@@ -36,7 +36,7 @@ impl MultiCopyState {
     #[inline]
     pub(super) fn note_write(&mut self) {
         let number = self.view.as_ref().map(|view| view.generations.number);
-        if std::mem::replace(&mut self.written_number, number) != number {
+        if std::mem::replace(&mut self.earlier.written_number, number) != number {
             self.report.invalidate();
         }
     }
@@ -56,7 +56,7 @@ impl MultiCopyState {
             return if self.source_peer().is_some() { DiskFitness::Usable } else { DiskFitness::Missing };
         }
         // The operator has forced the disk of the first promotion. One that is attached later under that grant may be blank.
-        let is_first = |view: &GrantView| view.is_forced && self.last_epoch != Some(view.epoch);
+        let is_first = |view: &GrantView| view.is_forced && self.earlier.last_epoch != Some(view.epoch);
         let is_forced = self.is_holder() && self.view.as_ref().is_some_and(is_first);
         let of_volume = |volume: VolumeIndex| match self.classify_own(&volumes[volume]) {
             None => DiskFitness::Missing,
@@ -137,7 +137,7 @@ impl Resource {
         report.is_own_copy_behind = copies.own_copy.is_behind();
         report.is_gate_open = copies.is_gate_open(&self.lease);
         report.needs_slot_merge = copies.needs_slot_merge();
-        report.written_number = copies.written_number;
+        report.written_number = copies.earlier.written_number;
         for (name, _) in view.set.copies().filter(|(name, _)| *name != self.settings.node_name) {
             let peer = node_id_of(view, name).and_then(|node| copies.peer_of(node));
             report.peers.insert(

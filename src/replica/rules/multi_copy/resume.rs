@@ -23,14 +23,14 @@ pub(super) struct InheritedSources {
 
 impl MultiCopyState {
     pub(in crate::replica) fn inherit_sources(&mut self, record: &ResumeRecord) {
-        self.inherited =
+        self.earlier.inherited =
             record.grant.map(|(_, tenure)| InheritedSources { tenure, incarnations: record.sources.clone() });
     }
 
     /// False if the peer may lack writes that the previous daemon has acknowledged in this tenure.
     pub(super) fn has_inherited_writes(&self, cx: &Context<'_>, peer: PeerIndex) -> bool {
         let is_current = |it: &&InheritedSources| cx.lease.gate().tenure().is_none_or(|tenure| tenure == it.tenure);
-        let Some(inherited) = self.inherited.as_ref().filter(is_current) else { return true };
+        let Some(inherited) = self.earlier.inherited.as_ref().filter(is_current) else { return true };
         let incarnation = cx.peers[peer].link().and_then(|link| link.incarnation());
         incarnation.is_some_and(|it| inherited.incarnations.contains(&it)) || Mutant::ResumeFromRestartedCopy.active()
     }

@@ -254,7 +254,7 @@ impl Resource {
 
     /// Ends the period when this node has become Secondary. No write is pending.
     pub(in crate::replica) fn end_period(&mut self) {
-        self.rules.copies_mut().last_epoch = self.rules.copies_mut().period.take().map(|period| period.epoch);
+        self.rules.copies_mut().earlier.last_epoch = self.rules.copies_mut().period.take().map(|period| period.epoch);
         self.rules.copies_mut().own_copy.on_period_ended();
         self.lease.set_lacks_copies(false);
         self.close_sessions("this node is being demoted", |_, _| true);

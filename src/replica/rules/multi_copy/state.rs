@@ -45,13 +45,8 @@ pub(in crate::replica) struct MultiCopyState {
     pub(super) promotion: Option<Promotion>,
     /// Present exactly while this node is Primary.
     pub(super) period: Option<Period>,
-    /// The epoch of the last period that has ended.
-    pub(super) last_epoch: Option<u64>,
-    /// The number of the last generation in which this node has written as Primary.
-    pub(super) written_number: Option<u64>,
+    pub(super) earlier: EarlierPeriods,
     pub(super) own_copy: OwnCopy,
-    /// Present from a start with a resume record until the first source is chosen.
-    pub(super) inherited: Option<InheritedSources>,
     pub(super) volumes: IndexVec<VolumeIndex, CopyVolume>,
     pub(super) peers: IndexVec<PeerIndex, CopyPeer>,
     pub(super) remote_reads: RemoteReads,
@@ -60,6 +55,17 @@ pub(in crate::replica) struct MultiCopyState {
     pub(super) own_lag: OwnLag,
     /// Why `before-resync-target` or the undo snapshot kept the last session from beginning.
     pub(super) handler_failure: Option<String>,
+}
+
+/// What outlasts a period as Primary.
+#[derive(Debug, Default)]
+pub(super) struct EarlierPeriods {
+    /// The epoch of the last period that has ended.
+    pub(super) last_epoch: Option<u64>,
+    /// The number of the last generation in which this node has written as Primary.
+    pub(super) written_number: Option<u64>,
+    /// Present from a start with a resume record until the first source is chosen.
+    pub(super) inherited: Option<InheritedSources>,
 }
 
 impl MultiCopyState {
@@ -75,10 +81,8 @@ impl MultiCopyState {
             wants_connections: false,
             promotion: None,
             period: None,
-            last_epoch: None,
-            written_number: None,
+            earlier: EarlierPeriods::default(),
             own_copy: OwnCopy::default(),
-            inherited: None,
             volumes: settings.volumes.iter().map(|_| CopyVolume::default()).collect(),
             peers: settings.peers.iter().map(|peer| CopyPeer::new(peer, settings.volumes.len())).collect(),
             remote_reads: RemoteReads::default(),
