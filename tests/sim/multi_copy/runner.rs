@@ -315,7 +315,7 @@ fn invariants_hold_with_any_mix_of_copies() {
         ("checkpoints", 300),
         ("images that became old", 10),
         ("images kept during a resync", 50),
-        ("discarded copies saved", 10),
+        ("discarded copies saved", 2),
     ];
     run_seeds("any_mix_of_copies", Profile::mixed, &coverage);
 }

@@ -114,3 +114,16 @@ fn status_from_before_a_failover_causes_no_full_resync() {
         assert!(failure.is_none(), "seed {seed}: {failure:?}");
     }
 }
+
+/// R4 checks that the resync is no full one, and A1 that no request waits for a generation.
+#[test]
+fn copy_that_misses_many_generations_returns_by_its_bitmap_and_clients_never_pause() {
+    for seed in sample(1..4) {
+        let profile =
+            scripted(seed, Features { sites: true, ..Features::default() }, &[(0, Fault::CutSites, [0, 2], 45_000, 4)]);
+        let outcome = run(Profile { latency_limit: Some(100 * MILLISECOND), ..profile }, true);
+        assert!(outcome.failure.is_none(), "seed {seed}: {:?}", outcome.failure);
+        let advances = outcome.timeline.iter().filter(|line| line.contains("LOG") && line.contains("advance")).count();
+        assert!((3..10).contains(&advances), "seed {seed}: {advances} generations");
+    }
+}

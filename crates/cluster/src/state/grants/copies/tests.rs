@@ -7,7 +7,7 @@ use crate::state::catalog::GrantChange;
 use crate::state::history::Report;
 use crate::state::{ClusterState, Refusal};
 use crate::status::Timestamp;
-use shimai_model::copies::CopyHost;
+use shimai_model::copies::{CopyHost, DiskMatch};
 
 fn names(text: &str) -> BTreeSet<String> {
     text.split_whitespace().map(str::to_owned).collect()
@@ -152,6 +152,22 @@ fn slot_merge_begins_a_generation_once_and_is_not_stored_as_an_attribute() {
     assert_eq!(sample.state.attribute("a", COPIES_ATTRIBUTE), None);
     let other = CopyEntry::MergeSlots { claim: sample.claim() }.to_entry("other", "a");
     assert_eq!(sample.apply(&other), refused(GrantRefusal::NotHolder));
+}
+
+#[test]
+fn hour_of_generations_keeps_the_state_small_and_an_absent_copy_current() {
+    let mut sample = held_by_a("a b c", 2, "a b");
+    store(&mut sample, 1, "a b c").unwrap();
+    let size = |sample: &Sample| serde_json::to_string(&sample.state).unwrap().len();
+    let (before, first) = (size(&sample), sample.copies().generations(sample.record()).current(0));
+    for number in 2..400 {
+        let entry = CopyEntry::Advance { claim: sample.claim() }.to_entry("data", "a");
+        sample.apply(&entry).unwrap();
+        store(&mut sample, number, "a b").unwrap();
+    }
+    assert!(size(&sample) < before + 20, "only numbers grow");
+    let generations = sample.copies().generations(sample.record());
+    assert_eq!(["b", "c"].map(|node| generations.classify(0, node, first)), [DiskMatch::Old, DiskMatch::Current(1)]);
 }
 
 #[test]
