@@ -16,7 +16,6 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::task::Poll;
 
 use bytes::Bytes;
 
@@ -219,20 +218,20 @@ impl Snapshots {
         None
     }
 
-    /// Saves blocks in the complete snapshot ahead of the write that will change them.
+    /// Saves blocks in the complete snapshot ahead of the write that will change them. `None` until that has ended.
     pub(in crate::replica) fn poll_save(
         &mut self,
         context: &mut Context<'_>,
         blocks: Range<u64>,
-    ) -> Poll<Result<(), StoreError>> {
-        let Some(live) = self.live.as_mut() else { return Poll::Ready(Err(self.take_failure())) };
+    ) -> Option<Result<(), StoreError>> {
+        let Some(live) = self.live.as_mut() else { return Some(Err(self.take_failure())) };
         if live.copies.has_all(blocks.start, blocks.end) {
-            return Poll::Ready(Ok(()));
+            return Some(Ok(()));
         }
         live.copies.request(blocks.start, blocks.end);
         live.wanted = blocks;
         self.start_copies(context);
-        Poll::Pending
+        None
     }
 
     /// True if the complete snapshot's image has the present contents of these blocks.

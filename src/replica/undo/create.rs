@@ -1,7 +1,5 @@
 //! Creates an undo snapshot: opens its store, copies the differing blocks, and seals it. `snapshot` shows the stages.
 
-use std::task::Poll;
-
 use super::context::{Context, Outcome};
 use super::copy::{Copies, RUN_BLOCKS_MAX};
 use super::snapshot::{DiskMark, Live, SnapshotFacts, Snapshots, StoreOperation, WriteQueue};
@@ -241,12 +239,12 @@ impl Snapshots {
         context.store(number, StoreStep::Begin, StoreOperation::Begin(facts));
     }
 
-    /// The result of the last [`Self::create`].
-    pub(in crate::replica) fn poll_creation(&mut self) -> Poll<Result<(), StoreError>> {
+    /// The result of the last [`Self::create`]. `None` until there is one.
+    pub(in crate::replica) fn poll_creation(&mut self) -> Option<Result<(), StoreError>> {
         if self.draft.is_some() {
-            return Poll::Pending;
+            return None;
         }
-        Poll::Ready(if self.live_mut(self.last_number).is_some() { Ok(()) } else { Err(self.take_failure()) })
+        Some(if self.live_mut(self.last_number).is_some() { Ok(()) } else { Err(self.take_failure()) })
     }
 
     pub(super) fn on_opened(&mut self, number: u64) {

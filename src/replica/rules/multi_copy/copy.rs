@@ -9,8 +9,6 @@
 //! can still reach the disk. Before `Accepted`, the disk is flushed, its activity log counts, and it is Inconsistent unless
 //! it is required. Before the first block of a resync, all blocks of it are durably marked in all slots.
 
-use std::task::Poll;
-
 use super::context::Context;
 use super::exchange::Incoming;
 use super::link::is_consistent;
@@ -148,9 +146,9 @@ impl Resource {
             CopyStage::Saving(None) => self.take_session_size(volume, session.terms),
             CopyStage::Saving(Some(reason)) => {
                 match self.with_copies(|copies, cx| copies.poll_image(cx, volume, session, reason)) {
-                    Poll::Pending => {}
-                    Poll::Ready(Ok(())) => self.take_session_size(volume, session.terms),
-                    Poll::Ready(Err(error)) => {
+                    None => {}
+                    Some(Ok(())) => self.take_session_size(volume, session.terms),
+                    Some(Err(error)) => {
                         let name = &self.settings.name;
                         let reason = format!(
                             "the resync cannot begin: cannot save the writes that primary --force has discarded: {error}. \
@@ -169,7 +167,7 @@ impl Resource {
             _ if self.rules.copies().volumes[volume].commits.is_committing() => {}
             CopyStage::Committing => self.accept_session(volume, session),
             CopyStage::Marking => {
-                if self.with_copies(|copies, cx| copies.poll_findings_saved(cx, volume, session.peer)).is_ready() {
+                if self.with_copies(|copies, cx| copies.poll_findings_saved(cx, volume, session.peer)).is_some() {
                     self.begin_copy_resync(volume, session.peer);
                 }
             }

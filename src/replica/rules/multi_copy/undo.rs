@@ -7,10 +7,11 @@
 //! | a resync of blocks with findings | the resync proceeds | it expires |
 //! | the resync of an asynchronous copy | the resync proceeds | the resync has ended |
 //!
+//! A `poll_` method is called until it returns `Some`.
+//!
 //! Invariant: only the first two replace an existing snapshot.
 
 use std::ops::Range;
-use std::task::{Poll, ready};
 
 use super::context::Context;
 use super::copy::{CopySession, CopyStage};
@@ -94,12 +95,12 @@ impl MultiCopyState {
         volume: VolumeIndex,
         peer: PeerIndex,
         marked_for: Option<NodeId>,
-    ) -> Poll<Result<(), StoreError>> {
+    ) -> Option<Result<(), StoreError>> {
         self.schedule.poll();
         if self.volumes[volume].undo.is_creating {
-            let result = ready!(cx.volumes[volume].snapshots.poll_creation());
+            let result = cx.volumes[volume].snapshots.poll_creation()?;
             self.volumes[volume].undo.is_creating = false;
-            return Poll::Ready(result);
+            return Some(result);
         }
         keep_after_resync(cx, volume);
         let local = &cx.volumes[volume];
@@ -119,7 +120,7 @@ impl MultiCopyState {
             self.with_snapshots(cx, volume, |snapshots, context| snapshots.create(context, request));
             self.volumes[volume].undo.is_creating = true;
         }
-        Poll::Pending
+        None
     }
 
     /// Continues the saving for a repair, and deletes the snapshots that are no longer needed.
@@ -162,7 +163,7 @@ impl MultiCopyState {
 
     fn answer_save_request(&mut self, cx: &mut Context<'_>, volume: VolumeIndex) {
         let Some(request) = self.volumes[volume].undo.request.clone() else { return };
-        let Poll::Ready(result) = self.poll_save(cx, volume, &request) else { return self.schedule.poll() };
+        let Some(result) = self.poll_save(cx, volume, &request) else { return self.schedule.poll() };
         self.volumes[volume].undo.request = None;
         if let Err(error) = &result {
             let number = cx.volumes[volume].settings.number;
@@ -184,18 +185,20 @@ impl MultiCopyState {
         cx: &mut Context<'_>,
         volume: VolumeIndex,
         request: &SaveRequest,
-    ) -> Poll<Result<(), StoreError>> {
+    ) -> Option<Result<(), StoreError>> {
         let (local, state) = (&cx.volumes[volume], &self.volumes[volume]);
         if !local.settings.split_brain_undo {
-            return Poll::Ready(Ok(()));
+            return Some(Ok(()));
         }
         // A second snapshot within one repair would lack the blocks that the first one has saved.
         if state.undo.saved_for != Some(request.id) {
             let is_unchanged = |blocks: &Range<u64>| local.snapshots.is_unchanged(blocks);
             let is_reusable = local.record.record().differences == DifferenceState::Kept
                 || is_unchanged(&request.blocks) && state.verify.suspects().ranges().iter().all(is_unchanged);
-            if state.undo.is_creating || !is_reusable {
-                ready!(self.poll_new_snapshot(cx, volume, request.peer, None))?;
+            if (state.undo.is_creating || !is_reusable)
+                && let Err(error) = self.poll_new_snapshot(cx, volume, request.peer, None)?
+            {
+                return Some(Err(error));
             }
             set_difference_state(cx, volume, DifferenceState::Kept);
             self.volumes[volume].undo.saved_for = Some(request.id);
@@ -251,16 +254,16 @@ impl MultiCopyState {
         volume: VolumeIndex,
         session: CopySession,
         reason: ImageReason,
-    ) -> Poll<Result<(), StoreError>> {
+    ) -> Option<Result<(), StoreError>> {
         let marked_for = (reason != ImageReason::Asynchronous).then_some(session.terms().source);
-        match (ready!(self.poll_new_snapshot(cx, volume, session.peer(), marked_for)), reason) {
-            (Err(error), ImageReason::Discarded) => return Poll::Ready(Err(error)),
+        match (self.poll_new_snapshot(cx, volume, session.peer(), marked_for)?, reason) {
+            (Err(error), ImageReason::Discarded) => return Some(Err(error)),
             (Err(error), _) => warn_of_missing_snapshot(cx, volume, &error),
             (Ok(()), _) => {
                 update_record(cx, volume, |record| record.has_resync_image = reason == ImageReason::Asynchronous)
             }
         }
-        Poll::Ready(Ok(()))
+        Some(Ok(()))
     }
 
     /// Notes the blocks of the coming resync.
@@ -275,19 +278,19 @@ impl MultiCopyState {
         cx: &mut Context<'_>,
         volume: VolumeIndex,
         peer: PeerIndex,
-    ) -> Poll<()> {
+    ) -> Option<()> {
         let (work, local) = (&self.volumes[volume].undo, &cx.volumes[volume]);
         if !work.overwrites_findings || !local.settings.split_brain_undo {
-            return Poll::Ready(());
+            return Some(());
         }
         if work.is_creating || !local.snapshots.has_live() {
-            match ready!(self.poll_new_snapshot(cx, volume, peer, None)) {
+            match self.poll_new_snapshot(cx, volume, peer, None)? {
                 Ok(()) => set_difference_state(cx, volume, DifferenceState::Kept),
                 Err(error) => warn_of_missing_snapshot(cx, volume, &error),
             }
         }
         keep_after_resync(cx, volume);
-        Poll::Ready(())
+        Some(())
     }
 }
 
