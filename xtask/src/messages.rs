@@ -25,14 +25,14 @@ const EXCLUDED_MODULES: &[&str] = &[
     "cli/language",
     // These reproduce the output of other programs.
     "cli/tools",
-    "cluster/agent/tools",
+    "cluster/agent_tools",
     "control/status",
     "metadata/dump/write",
     // These generate files and documents.
     "cli/demo/cluster/page",
     "cli/demo/cluster/scripts",
     "cluster/commands/render",
-    "cluster/commands/option_value",
+    "cluster/configuration/option_value",
     "config/dump",
     "config/sample",
     "watch/runbook",
@@ -98,6 +98,9 @@ fn merged(known: &Catalog) -> Result<String> {
 
 /// All messages with their files, by the name of the top-level module, whether that is a crate or not.
 fn product_messages() -> Result<Vec<(String, String)>> {
+    for module in EXCLUDED_MODULES {
+        file_of(module).context("EXCLUDED_MODULES is out of date")?;
+    }
     let mut modules = Extracted::of(&fs::read_to_string("src/lib.rs")?)?.modules;
     for entry in fs::read_dir("crates")? {
         modules.push(entry?.file_name().to_string_lossy().into_owned());
