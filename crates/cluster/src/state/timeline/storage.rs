@@ -337,6 +337,8 @@ change of volume R was undone: D
 disk of R replaced on N
 host N added to volume R
 host N removed from volume R
+volume R exported to D
+export of R to D removed
 snapshot D of R created on N
 snapshot D of R deleted
 snapshot of R failed: D
