@@ -179,6 +179,9 @@ fn export_has_one_writer_unless_shared(rules: Rules) {
     let target = Printed::export(&lab, "target", "data --shared");
     run_client(target.qemu_io().args(["-c", "read -P 1 0 1M", "-c", "write -P 2 0 1M"]));
     assert!(session.write(3));
+    // QEMU would reconnect to a read-only export without end.
+    let mut session = Session::start(&lab, "once", source.with("reconnect-delay=5", "reconnect-delay=0").qemu_io());
+    assert!(session.write(3));
     Printed::export(&lab, "source", "data --read-only");
     assert!(!session.write(4));
     assert_eq!(lab.size_and_fill("data").1, 3);
