@@ -78,7 +78,8 @@ impl MultiCopyState {
             view: None,
             members: Members::default(),
             schedule: Schedule::default(),
-            wants_connections: false,
+            // A single copy gets no `connect`, and must still connect to the hosts that are added later.
+            wants_connections: settings.peers.is_empty(),
             promotion: None,
             period: None,
             earlier: EarlierPeriods::default(),
