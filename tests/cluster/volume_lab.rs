@@ -104,7 +104,8 @@ impl VolumeLab {
     pub(crate) fn unjoined(count: usize, crash_point: Option<&str>) -> Self {
         assert_root();
         let network = Network::new(count);
-        let dir = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("there is room for a directory");
+        // A short path leaves room for the socket of a volume with the longest name.
+        let dir = tempfile::Builder::new().prefix("shimai-").tempdir().expect("there is room for a directory");
         let nodes = (0..count).map(|side| {
             let (name, namespace) = (ALL_NAMES[side], network.namespaces[side].clone());
             let node = Node::new(name, namespace, dir.path().join(name), (Vec::new(), Vec::new()));

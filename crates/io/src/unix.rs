@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socketpair, sockopt};
 
@@ -21,6 +22,9 @@ const OWNER_ONLY: u32 = 0o600;
 /// gains nothing.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 
+/// The number of listeners that this process has created.
+static LISTENERS: AtomicU32 = AtomicU32::new(0);
+
 /// Creates a listener at `path` that only the owner can connect to. Removes a stale socket file, but leaves a live
 /// socket or any other file alone.
 ///
@@ -28,9 +32,12 @@ const SEND_BUFFER_BYTES: usize = 256 << 10;
 /// The path is in use or cannot be created.
 pub fn listener(path: &Path) -> Result<OwnedFd, SocketError> {
     let fail = |action| move |source| path_error(path, action, source);
+    std::os::unix::net::SocketAddr::from_pathname(path).map_err(fail("listen at"))?;
     remove_stale(path)?;
     // Bind under a temporary name and set the mode first, so that other users can never connect at `path`.
-    let temporary = path.with_extension(format!("{}.new", std::process::id()));
+    // That name is short, because `path` may have nearly the greatest length of a socket address.
+    let temporary =
+        path.with_file_name(format!(".{:x}.{:x}", std::process::id(), LISTENERS.fetch_add(1, Ordering::Relaxed)));
     let _ = std::fs::remove_file(&temporary);
     let listener = UnixListener::bind(&temporary).map_err(fail("listen at"))?;
     let renamed = std::fs::set_permissions(&temporary, std::fs::Permissions::from_mode(OWNER_ONLY))
@@ -85,6 +92,14 @@ fn path_error(path: &Path, action: &'static str, source: io::Error) -> SocketErr
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn path_may_be_as_long_as_a_client_can_use() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |bytes: usize| directory.path().join("x".repeat(bytes - 1 - directory.path().as_os_str().len()));
+        let _listener = listener(&path(107)).unwrap();
+        assert!(connect(&path(107)).is_ok() && listener(&path(108)).is_err());
+    }
 
     #[test]
     fn only_the_owner_may_connect() {
