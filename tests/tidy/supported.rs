@@ -87,5 +87,8 @@ fn exists(name: &str) -> bool {
     let text = fs::read_to_string(root().join(file)).unwrap_or_default();
     // A test inside a module is indented.
     let unindented: String = text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
+    let bodies = text.split("under_both_rules!(").skip(1).filter_map(|rest| rest.split(')').next());
+    let mut bodies = bodies.flat_map(|list| list.split(',')).map(str::trim);
     unindented.contains(&expected)
+        || name.split_once("::").is_some_and(|(_, function)| bodies.any(|body| body == function))
 }
