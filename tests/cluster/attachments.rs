@@ -89,7 +89,7 @@ fn attachment_ends_with_the_lease_and_its_device_never_writes_again(rules: Rules
     cluster.wait(2, "shimai volume show data | grep '^state *ready'");
     cluster.network.unplug(0);
     cluster.wait(2, IS_DETACHED);
-    cluster.sh(2, "shimai timeline | grep 'attachment of data lost on alpha'; shimai volume attach data");
+    cluster.sh(2, "shimai timeline -1 | grep 'attachment of data lost on alpha'; shimai volume attach data");
     assert_first_line(&cluster, 2, "first");
     cluster.sh(2, &write("/dev/shimai/data", "second"));
 

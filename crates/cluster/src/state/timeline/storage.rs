@@ -335,6 +335,9 @@ volume R deleted on N
 volume R adopted on N
 change of volume R was undone: D
 disk of R replaced on N
+volume R attached on N
+volume R detached from N
+attachment of R lost on N: D
 host N added to volume R
 host N removed from volume R
 volume R exported to D
