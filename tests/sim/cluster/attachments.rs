@@ -81,6 +81,11 @@ impl Attachments {
             let node = self.any_host(cluster).1;
             match catalog::attachment(&self.checked.1, RESOURCE) {
                 None if self.rng.chance(60) => self.command(cluster, Some(node), 0),
+                // This entry may commit after the next grant.
+                Some(it) if !catalog::is_online(&self.checked.1, &it.node) && self.rng.chance(200) => {
+                    let delay = self.rng.within(SECOND, 2 * SECOND);
+                    self.command(cluster, None, delay);
+                }
                 Some(_) if self.rng.chance(15) => {
                     let delay = self.rng.below(2) * self.rng.below(3 * SECOND);
                     self.command(cluster, None, delay);
