@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use shimai::model::copies::{CopyReport, CopyState, DiskMatch};
+use shimai::model::copies::{CopyReport, CopyState, DiskFitness, DiskMatch};
 use shimai::model::state::{DiskState, Role};
 use shimai::replica::action::LogLevel;
 
@@ -81,6 +81,15 @@ impl Simulation {
     pub(super) fn on_report(&mut self, host: HostId, report: &CopyReport) {
         let Some(replica) = &mut self.hosts[host].replica else { return };
         let before = std::mem::replace(&mut replica.report, report.clone());
+        let held = replica.view.as_ref().filter(|it| it.holder.as_deref() == Some(NAMES[host])).map(|it| it.epoch);
+        if report.primary_epoch.is_some() {
+            replica.behind_in = report.primary_epoch.filter(|_| report.is_own_copy_behind);
+        } else if held.is_some()
+            && held == replica.behind_in
+            && (before.disk, report.disk) == (DiskFitness::Missing, DiskFitness::Usable)
+        {
+            self.fail("B6", format_args!("{} offers a copy that fell behind under its grant", NAMES[host]));
+        }
         let is_holder = report.primary_epoch == Some(self.log.record().epoch);
         if is_holder && report.has_source {
             if before.primary_epoch.is_none() || !before.has_source {

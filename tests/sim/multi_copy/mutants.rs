@@ -59,7 +59,7 @@ pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::ReplyWithOwnCopyCounted, 100, restarts::failing_primary_disks),
     (Mutant::RetireIgnoresOwnCopy, 100, restarts::failing_primary_disks),
     (Mutant::OwnResyncIgnoresDiskMarks, 1000, restarts::failing_primary_disks),
-    (Mutant::OwnResyncMarksNothing, 1000, restarts::failing_primary_disks),
+    (Mutant::OwnResyncMarksNothing, 100, restarts::own_resync_without_a_third_copy),
     (Mutant::PromoteCopyThatFellBehind, 100, restarts::lease_lost_without_the_disk),
     (Mutant::ResumeFromRestartedCopy, 100, restarts::power_loss_behind_a_diskless_primary),
     (Mutant::MonitorSeesRestart, 100, restarts::converting_in_place),

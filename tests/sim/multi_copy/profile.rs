@@ -324,7 +324,7 @@ impl Profile {
     }
 
     /// Lets clients write to the start of so many extents, and across the first borders between them. Extent 0 stays unused.
-    fn with_extents(mut self, extents: u64) -> Self {
+    pub(super) fn with_extents(mut self, extents: u64) -> Self {
         let end = extents * EXTENT_BLOCKS + 32;
         let around =
             |extent: u64| extent * EXTENT_BLOCKS - u64::from((2..=4).contains(&extent))..=extent * EXTENT_BLOCKS;

@@ -68,6 +68,8 @@ pub(super) struct Replica {
     timer_at: Option<u64>,
     facts: Option<TenureFacts>,
     pub(super) report: CopyReport,
+    /// The epoch of its last period as Primary, if its own copy was behind at the end.
+    pub(super) behind_in: Option<u64>,
     pub(super) view: Option<GrantView>,
     pub(super) permit: Option<Permit>,
     events: u64,
@@ -395,6 +397,7 @@ impl Simulation {
             timer_at: None,
             facts: None,
             report: CopyReport::default(),
+            behind_in: None,
             view: None,
             permit: None,
             events: 0,

@@ -1,6 +1,7 @@
 //! What a promotion outlasts: a restart or a replacement of its daemon, the loss of its disk, and the conversion of a pair.
 //!
 //! - B5: if nothing else fails meanwhile, the promotion continues, and no monitor fails.
+//! - B6: a demoted holder does not report a copy as usable that fell behind under its grant.
 
 use std::time::Duration;
 
@@ -79,6 +80,16 @@ pub(super) fn lease_lost_without_the_disk(seed: u64) -> Profile {
     let mut lines = vec![(0, Fault::DiskDeath, [0, 1], 14_000, 6), (500, Fault::Lag, [2, 0], 1, 8)];
     lines.extend((0..2).map(|host| (1000, Fault::Exclude, [host, 2], 15_000, 0)));
     scripted(seed, Features::default(), &lines)
+}
+
+/// While a third copy is away, the Primary's disk misses writes to extents that are not in its activity log.
+pub(super) fn own_resync_without_a_third_copy(seed: u64) -> Profile {
+    let lines = [
+        (0, Fault::BreakLink, [0, 2], 4000, 0),
+        (1000, Fault::DiskDeath, [0, 1], 1000, 3),
+        (1500, Fault::Lag, [2, 0], 1, 12),
+    ];
+    scripted(seed, Features::default(), &lines).with_extents(30)
 }
 
 impl Simulation {
