@@ -49,7 +49,11 @@ impl SlotMap {
 
     /// Gives each of `copies` a slot in memory, all of which share the slots on disk.
     fn assign_shared(&mut self, bitmap: &mut Bitmap, copies: NodeSet) {
-        if copies.is_empty() || bitmap.is_shared() && self.owners() == copies {
+        if copies.is_empty() {
+            *self = Self::default();
+            return (0..bitmap.slots()).for_each(|slot| bitmap.clear_all(slot));
+        }
+        if bitmap.is_shared() && self.owners() == copies {
             return;
         }
         let sources: Vec<_> = copies.iter().map(|node| self.get(node.index())).collect();
@@ -186,6 +190,18 @@ mod tests {
         assert!(!metadata.bitmap.is_shared());
         assert_eq!([0, 2].map(|id| metadata.bits(id)), [0b111, 0b100]);
         assert_eq!([0, 1, 2].map(|id| metadata.superblock.peers[id].bitmap_index), [Some(0), None, Some(1)]);
+    }
+
+    #[test]
+    fn last_other_copy_takes_its_slot_and_its_bits_along() {
+        for format in [Format::V08, Format::V09] {
+            let mut metadata = Metadata::new(format, 1);
+            metadata.assign(&[1]);
+            metadata.mark_own_block(1);
+            metadata.assign(&[]);
+            metadata.assign(&[2]);
+            assert_eq!(metadata.bits(2), 0);
+        }
     }
 
     #[test]
