@@ -184,7 +184,8 @@ fn asynchronous_copy_never_holds_writes_and_a_force_there_states_the_loss() {
     ["alpha", "bravo"].into_iter().for_each(|node| drop(lab.run(0, &format!("node unstandby {node}"))));
     lab.check_copies();
     assert_eq!(read_at(&lab.nodes[0].disks[0], UNUSED_OFFSET, 4096), [9; 4096]);
-    assert!(lab.run(0, "split-brain show data").contains("undo snapshot: alpha as it was"));
+    // The node that went into standby first has left the in-sync set before the force.
+    assert!((0..2).any(|side| lab.run(side, "split-brain show data").contains("that it lost to charlie")));
 }
 
 #[test]

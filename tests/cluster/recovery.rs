@@ -158,7 +158,7 @@ fn restored_image_of_a_copy_gets_a_full_resync() {
     lab.kill(side);
     write_at(&path, 0, &image);
     lab.start(side, None);
-    until("the copy is resynced", WAIT_TIMEOUT, || (read_at(&path, 15 << 20, 1) == [8]).then_some(()).ok_or("not yet"));
+    until("the copy is resynced", WAIT_TIMEOUT, || (read_at(&path, 0, 1) == [8]).then_some(()).ok_or("not yet"));
     lab.ok(side, "wait-sync data");
     lab.assert_copies_equal("data");
 }

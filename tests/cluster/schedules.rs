@@ -59,8 +59,9 @@ fn snapshot_schedule_keeps_the_newest_and_spares_manual_snapshots(rules: Rules) 
     names(&volume).iter().for_each(|name| assert_eq!(lab.first_byte(1 - primary, &format!("data@{name}")), 7));
 }
 
-fn backup_schedule_runs_on_the_secondary_and_moves_when_that_fails(rules: Rules) {
+fn backup_schedule_runs_on_one_copy_and_moves_when_that_fails(rules: Rules) {
     let (mut lab, primary) = lab_with_volume(rules);
+    let runner = if matches!(rules, Rules::Pair) { 1 - primary } else { primary };
     let directory = lab.scratch().join("backups");
     let create = format!("schedule create data backup --every 1s --keep 1 --to {}", directory.display());
     assert!(lab.refused(2, &create).contains("is not an existing directory"));
@@ -69,17 +70,17 @@ fn backup_schedule_runs_on_the_secondary_and_moves_when_that_fails(rules: Rules)
     let finished_on = |side: usize| format!("backup of data finished on {}", NAMES[side]);
     lab.wait_for_output(2, "timeline -1", "old backups deleted");
     let timeline = lab.ok(2, "timeline -1");
-    assert!(timeline.contains(&finished_on(1 - primary)) && !timeline.contains(&finished_on(primary)), "{timeline}");
+    assert!(timeline.contains(&finished_on(runner)) && !timeline.contains(&finished_on(1 - runner)), "{timeline}");
     assert!(!directory.join("data/000001").exists());
 
-    lab.kill(1 - primary);
+    lab.kill(runner);
     // `schedule create` checks the directory on every node that still counts as online.
     lab.wait_for_members();
-    lab.wait_for_output(2, "timeline -1", &finished_on(primary));
+    lab.wait_for_output(2, "timeline -1", &finished_on(1 - runner));
     lab.ok(2, &create.replace("1s", "1d"));
     wait_for_volume(&lab, "the last run has ended", |volume| schedule(volume, "backup")["running-on"].is_null());
     lab.fill("data", 9);
-    lab.wait_for_output(primary, &format!("restore --yes data {}", directory.display()), "data was restored");
+    lab.wait_for_output(1 - runner, &format!("restore --yes data {}", directory.display()), "data was restored");
     assert_eq!(lab.size_and_fill("data").1, 7);
 
     // A directory that has gone may be an unmounted file system, so it is not created again.
@@ -221,7 +222,7 @@ fn member_without_a_copy_forwards_verify_repair_and_backup_to_the_primary() {
 
 under_both_rules!(
     snapshot_schedule_keeps_the_newest_and_spares_manual_snapshots,
-    backup_schedule_runs_on_the_secondary_and_moves_when_that_fails,
+    backup_schedule_runs_on_one_copy_and_moves_when_that_fails,
     verify_schedule_fails_when_the_copies_differ,
     documented_schedule_commands_succeed_and_mistakes_are_refused,
     snapshot_schedule_in_a_small_pool_continues_and_leaves_room_for_a_rollback,
