@@ -194,7 +194,13 @@ fn low_level_commands_leave_the_last_copy_of_a_created_volume_alone(rules: Rules
     lab.ok(0, "resource meta data-clone target-role=Unpromoted");
     lab.wait_for_output(0, "role data", "Secondary");
     lab.ok(0, "disconnect data");
-    assert!(lab.refused(0, "invalidate data").contains("alpha has the only copy that is in sync"));
+    let error = lab.refused(0, "invalidate data");
+    let causes: &[&str] = match rules {
+        Rules::Pair => &["alpha has the only copy that is in sync"],
+        // The release of the grant follows the demotion.
+        Rules::MultiCopy => &["another copy in the in-sync set", "this node is the Primary"],
+    };
+    assert!(causes.iter().any(|cause| error.contains(cause)), "{error}");
     lab.ok(0, "resource disable data --wait");
     let before = std::fs::read(&disk).unwrap();
     for line in ["create-md --force data", "wipe-md --force data"] {
