@@ -237,7 +237,7 @@ fn schemathesis_finds_no_reply_that_contradicts_the_document() {
     ] {
         lab.ok(0, line);
     }
-    let [packages, tools] = ["target/schemathesis", "tests/tools/schemathesis"].map(repo_path);
+    let [packages, tools] = ["target/schemathesis/site-packages", "tests/tools/schemathesis"].map(repo_path);
     let mut command = inside(&lab.node(0).namespace, "env");
     command.arg(packages.join("bin/st")).arg("--config-file").arg(tools.join("schemathesis.toml"));
     command.args(["run", &format!("{LOOPBACK}/v1/openapi.json"), "--auth", OPERATOR.trim_start_matches("-u")]);
