@@ -215,8 +215,9 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     spawn(crate::daemon::service::storage_commands::continue_evacuations(Arc::clone(&node)));
     spawn(feed_systemd_watchdog());
     let _device_socket = devices::listen(Arc::clone(&node))?;
+    let manager_slot = node.manager.write().await;
     let server = spawn(server::serve(Arc::clone(&node), listener));
-    if let Err(error) = member::start_supervised(&node).await {
+    if let Err(error) = member::start_supervised_in(&node, manager_slot).await {
         tracing::error!("this node cannot join its cluster: {error}");
     }
     let _ = sd_notify::notify(&[NotifyState::Ready]);

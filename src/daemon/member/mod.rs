@@ -34,6 +34,9 @@ use crate::manager::consensus::{self, StartError};
 use crate::manager::joining::StoreError;
 use crate::manager::{Manager, Settings};
 
+/// The write lock of a node's manager. While it is held, requests wait instead of finding no manager.
+type ManagerSlot<'a> = tokio::sync::RwLockWriteGuard<'a, Option<Arc<Manager>>>;
+
 /// Writes the notes before `cluster init` or `join` creates the store, so that an interrupted member finds them.
 pub(super) fn prepare(node: &Node, listen: &[SocketAddr], is_tight: bool) -> Result<(), RequestError> {
     refuse_replicated_store(node)?;
@@ -56,13 +59,18 @@ pub(super) fn prepare(node: &Node, listen: &[SocketAddr], is_tight: bool) -> Res
 
 /// Starts the manager, if this node belongs to a cluster. If its store cannot be used, it is started when that changes.
 pub(super) async fn start_supervised(node: &Arc<Node>) -> Result<(), RequestError> {
+    start_supervised_in(node, node.manager.write().await).await
+}
+
+/// Like [`start_supervised`], for a caller that has locked the slot before any request could arrive.
+pub(super) async fn start_supervised_in(node: &Arc<Node>, manager_slot: ManagerSlot<'_>) -> Result<(), RequestError> {
     if !is_member(node) {
         return Ok(());
     }
     let supervisor_id = node.recovery.next_supervisor_id(&node.store_error);
     // A failure here shows again when the manager starts.
     let _ = member_recovery::repair_files(node, supervisor_id, false);
-    let stage = start(node).await?;
+    let stage = start_in(node, manager_slot).await?;
     let result = if let StartOutcome::Unusable(why) = &stage { Err(cluster_error(why.clone())) } else { Ok(()) };
     spawn(member_recovery::supervise(Arc::clone(node), supervisor_id, stage));
     result
@@ -70,8 +78,10 @@ pub(super) async fn start_supervised(node: &Arc<Node>) -> Result<(), RequestErro
 
 /// Tries once to start the manager. An error is a refusal that has nothing to do with the state of the store.
 pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError> {
-    // Hold the write lock, so that concurrent requests wait instead of finding no manager.
-    let mut manager_slot = node.manager.write().await;
+    start_in(node, node.manager.write().await).await
+}
+
+async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result<StartOutcome, RequestError> {
     let dir = directory(node);
     refuse_replicated_store(node)?;
     let MemberFile { listen, is_tight, alone, .. } = match MemberFile::read(node) {
