@@ -66,7 +66,7 @@ fn pending_change_of_site_is_shown_and_can_be_cancelled() {
     let lab = VolumeLab::with_nodes(4);
     assert!(lab.refused(0, "volume create data --size 2M --copies 3 quorum=4").contains("need 4 synchronous copies"));
     lab.ok(0, "volume create data --size 2M --nodes alpha,bravo resync-rate=50M");
-    lab.wait_for_output(3, "verify data", "run the command on one of these nodes: alpha, bravo");
+    lab.wait_for_output(3, "pause-sync data", "run the command on one of these nodes: alpha, bravo");
     lab.ok(0, "volume add-copy data charlie --async");
     assert!(lab.refused(0, "volume set data quorum=3").contains("need 3 synchronous copies"));
     assert!(lab.refused(0, "resource move data charlie --promoted").contains("shimai volume move-site data charlie"));
