@@ -55,7 +55,11 @@ impl Manager {
             return Err("the other nodes would lose quorum and stop their services".into());
         }
         let own = state.grants.records().filter(|(_, record)| record.is_held_by(node, self.consensus.incarnation()));
-        if let Some((resource, _)) = own.into_iter().find(|(_, record)| !record.counted.contains_key(node)) {
+        let behind = own.into_iter().find(|(resource, record)| {
+            let has_source = state.grants.copies(resource).is_some_and(|it| it.can_serve_diskless(record, node));
+            !has_source && !record.counted.contains_key(node)
+        });
+        if let Some((resource, _)) = behind {
             return Err(format!("this node serves {resource}, but its copy is not in sync"));
         }
         let watchdog = self.ask(|reply| ReplacementRequest::WatchdogTimeout { reply }).await.flatten();

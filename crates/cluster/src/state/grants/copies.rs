@@ -129,7 +129,8 @@ impl CopyRecord {
     }
 
     /// True if `node` is a diskless host whose site has a member of the in-sync set, from which it can serve.
-    pub(crate) fn can_serve_diskless(&self, record: &Record, node: &str) -> bool {
+    #[must_use]
+    pub fn can_serve_diskless(&self, record: &Record, node: &str) -> bool {
         let host = self.set.hosts.get(node).filter(|host| host.is_diskless);
         host.is_some_and(|host| self.members_in(record, host.site).next().is_some())
     }
