@@ -174,7 +174,10 @@ impl Simulation {
             self.take_restart_step(host, RestartStep::Begin);
             self.hosts[host].replica.iter_mut().for_each(|replica| replica.resource.pause_promotion());
             self.command(host, Command::StepDown, AfterReply::Require);
-            run_until(self, |sim| (sim.running(host)?.resource.role() == Role::Primary).then_some("no demotion"));
+            run_until(self, |sim| {
+                let replica = sim.running(host)?;
+                (replica.resource.role() == Role::Primary || !replica.commands.is_empty()).then_some("no demotion")
+            });
             self.stop_replica(host, None);
             run_until(self, |sim| sim.running(host).map(|_| "the replica does not stop"));
             let has_every_write = self.hosts[host].device.resumable_grant().is_some();
