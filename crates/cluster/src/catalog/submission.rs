@@ -177,7 +177,7 @@ impl Submission {
         }
         if let Some(node) = &self.received_by {
             let subject = record.volume.as_deref().or(record.object.as_deref()).unwrap_or(node);
-            edit.event(StorageKind::Requested, subject, node, &format!("{} ({})", record.caller, record.command));
+            edit.event(StorageKind::ChangeRequested, subject, node, &format!("{} ({})", record.caller, record.command));
         }
         let (id, requests) = (record.id, &mut edit.catalog.requests);
         let ended = requests.iter().filter(|it| it.ended.is_some()).count();

@@ -76,7 +76,7 @@ pub enum StorageKind {
     /// The Primary continues without a copy whose disk or link is hung or slow.
     CopyLeftBehind,
     /// A network client has asked for a change. The detail names the caller and the command.
-    Requested,
+    ChangeRequested,
     /// An export was created or changed. The detail has the client and its access.
     Exported,
     /// An export was removed. The detail is the client.
@@ -147,7 +147,7 @@ const KIND_INFO: [KindInfo; 36] = {
         kind_info(S::SnapshotFailed, "snapshot-failed", Failed, "snapshot", "snapshot of {services} failed: {detail}"),
         kind_info(S::SnapshotStored, "snapshot-stored", Stopped, "snapshot storage", "snapshot {detail} of {services} stored on {node}"),
         kind_info(S::SnapshotLost, "snapshot-lost", Failed, "snapshot storage", "snapshot {detail} of {services} lost on {node}"),
-        kind_info(S::Requested, "change-requested", Stopped, "request", "change of {services} requested on {node} by {detail}"),
+        kind_info(S::ChangeRequested, "change-requested", Stopped, "request", "change of {services} requested on {node} by {detail}"),
         kind_info(S::RolledBack, "rolled-back", Stopped, "rollback", "volume {services} rolled back to snapshot {detail}"),
         kind_info(S::BackupFinished, "backup-finished", Stopped, "backup", "backup of {services} finished on {node}: {detail}"),
         kind_info(S::BackupFailed, "backup-failed", Failed, "backup", "backup of {services} failed on {node}: {detail}"),
