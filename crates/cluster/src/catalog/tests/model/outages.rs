@@ -47,6 +47,12 @@ impl History {
                 let contents = *self.contents.entry(copy.disk.id).or_insert(volume.contents_id);
                 assert!(contents == volume.contents_id, "A2: {name} is in sync on {node} with old data");
             }
+        }
+        self.check_grants(state);
+    }
+
+    fn check_grants(&mut self, state: &ClusterState) {
+        for (name, volume) in &state.catalog().volumes {
             let Some(record) = state.grants.record(name) else { continue };
             let has_restarted = |epoch| epoch < record.epoch && record.holder.is_none();
             assert!(!self.lost_grants.remove(&volume.id).is_some_and(has_restarted), "A3: {name} has lost its holder");
@@ -63,7 +69,7 @@ impl Model {
     pub(super) fn continue_without(&mut self, node: &'static str, name: &'static str) {
         let (other, replica) = (NODES[self.below(3)], self.cluster.grantee(node));
         let is_holder = holder(&self.cluster.state, name) == Some(node);
-        match self.below(4) {
+        match self.below(5) {
             0 if is_holder && self.running.contains_key(&(other, name)) => _ = self.cluster.grant(name, other),
             0 | 1 if !is_holder => {
                 let drop = |claim| GrantEntry::Drop { claim, node: node.into(), generations: [(0, 0x2000)].into() };
@@ -73,7 +79,29 @@ impl Model {
             2 if self.cluster.state.catalog().volumes.get(name).is_some_and(|it| it.is_unprepared(node)) => {
                 self.cluster.as_holder(name, |claim| GrantEntry::Count { claim, replica });
             }
+            4 => self.restart_record_during_outage(name),
             _ => self.command(other, name),
+        }
+    }
+
+    /// Runs a rollback or a conversion to its end on the online nodes. Single random events rarely finish one before a node returns.
+    fn restart_record_during_outage(&mut self, name: &'static str) {
+        self.snapshot(name);
+        let converts = self.below(2) == 0;
+        let plan = |edit: &mut Edit<'_>, offers: &NodeOffers| match converts {
+            true => plan_convert_to_multi_copy(edit, name).map(drop),
+            false => plan_rollback(edit, name, "s", offers).map(drop),
+        };
+        let Ok(((), entry)) = self.cluster.propose(plan) else { return };
+        self.submit(entry, true);
+        for node in NODES.repeat(5) {
+            if is_online(&self.cluster.state, node) {
+                self.schedule(node, name);
+                self.work(node, name, true);
+                self.check();
+            }
+            self.cluster.advance();
+            self.check();
         }
     }
 }
@@ -82,6 +110,20 @@ impl Model {
 fn absent_hosts_catch_up_and_are_never_in_sync_with_old_data() {
     let seen = &run_seeds(false, true) | &run_seeds(true, true);
     assert!(["late build", "late extend", "discard", "invalidate"].iter().all(|it| seen.contains(it)), "{seen:?}");
+}
+
+/// The random events nearly always fail over before a rollback ends.
+#[test]
+fn absent_hosts_keep_their_grants_through_a_rollback() {
+    let (mut cluster, mut history) = (Cluster::with_copies(2).at_safety_level(), History::default());
+    cluster.add_snapshot("data", "s", &NODES[..2]);
+    cluster.lose("a");
+    let planned = cluster.edit(|edit, offers| plan_rollback(edit, "data", "s", offers));
+    for _ in 0..10 {
+        history.check_grants(&cluster.state);
+        cluster.step("data");
+    }
+    assert!(planned.is_err());
 }
 
 #[cfg(feature = "mutants")]
@@ -95,7 +137,7 @@ fn model_finds_every_mutant() {
         (Mutant::IgnoreAbsentHolder, "A3: "),
     ] {
         let mut test = std::process::Command::new(std::env::current_exe().unwrap());
-        test.args(["absent_hosts_catch_up", "--nocapture"]).env("MUTANT", (mutant as u32).to_string());
+        test.args(["outages::absent_hosts", "--nocapture"]).env("MUTANT", (mutant as u32).to_string());
         let errors = String::from_utf8(test.output().unwrap().stderr).unwrap();
         assert!(errors.contains(invariant), "{mutant:?} was not found: {errors}");
     }
