@@ -190,15 +190,15 @@ fn added_copy_keeps_every_bit_for_an_absent_one_until_the_slot_merge() {
 }
 
 #[test]
-fn write_that_fails_on_the_primary_gets_no_io_error_before_the_tenure_ends() {
+fn write_that_fails_on_the_primary_succeeds_once_its_copy_is_dropped() {
     for mut lab in labs("ccc") {
         lab.nodes[0].fails_writes = true;
         let write = lab.begin_write(5, 1);
         lab.run_for(SECOND);
-        assert!(lab.nodes[0].report.has_lost_source && !lab.replies.contains_key(&write));
+        assert!(lab.nodes[0].report.is_own_copy_behind && !lab.replies.contains_key(&write));
         lab.drop_copy(0);
+        lab.await_reply(write).unwrap();
         lab.promote(1);
-        assert_eq!(lab.await_reply(write), Err(RequestError::NotPrimary));
         lab.nodes[0].fails_writes = false;
         lab.attach(0);
         lab.await_synchronized();
