@@ -1,7 +1,7 @@
 //! The table of routes.
 //!
 //! A route accepts only the fields that it lists, so a new field does not reach the network by accident. A field that names a program or
-//! a path is `local`: whoever chooses where the daemon mounts or writes a volume's data can run programs as that daemon.
+//! a path is `local`: a caller that chooses where the daemon mounts or writes a volume's data can run programs as that daemon.
 
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::de::DeserializeOwned;
