@@ -5,6 +5,7 @@ pub mod copies;
 pub mod error_kind;
 pub mod generation_id;
 pub mod ids;
+pub mod interval;
 pub mod member;
 pub mod mutants;
 pub mod names;

@@ -27,7 +27,6 @@ mod edit;
 mod exports;
 mod goals;
 mod in_place;
-mod interval;
 mod labels;
 mod moves;
 mod node_choice;
@@ -74,7 +73,6 @@ pub use goals::{
     enabled_services, end_request, end_requests, has_reached, has_requests_to_end, request_outcome, undone,
 };
 pub use in_place::{has_dependent_services, in_place_operation, may_stop_in_place, stop_services_for, undo_in_place};
-pub use interval::{format_interval, parse_interval};
 pub use labels::change_labels;
 pub use moves::{check_copies_agree, move_objection, plan_move};
 pub use node_choice::crowded_zone;
@@ -89,6 +87,7 @@ pub use schedules::{
     set_schedule,
 };
 pub use services::{VolumeContents, plan_address, plan_mount, plan_unmount, record_contents};
+pub use shimai_model::interval::{format_interval, parse_interval};
 pub use size::{format_size, parse_size};
 pub use snapshot_parts::{
     PartChange, PartPresence, change_parts, due_part_changes, nodes_moving_snapshots, record_transfer,

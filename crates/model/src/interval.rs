@@ -1,4 +1,4 @@
-//! The intervals of schedules and of `rebuild-after`, as operators write and read them.
+//! The intervals of schedules and options, as operators write and read them.
 
 /// The units of an interval with their lengths in seconds, longest first.
 const INTERVAL_UNITS: [(&str, u64); 5] = [("w", 7 * 86_400), ("d", 86_400), ("h", 3600), ("m", 60), ("s", 1)];
