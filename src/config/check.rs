@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::checksums::disk_options;
 use super::error::{ConfigError, ConfigErrorKind, Place};
 use super::legacy::PLACEHOLDER_DISK;
 use super::syntax::{
-    ConnectionConfig, Document, HostConfig, HostKind, Located, MetaConfig, ResourceConfig, VolumeConfig,
+    ConnectionConfig, Document, HostConfig, HostKind, Located, MetaConfig, ResourceConfig, Sections, VolumeConfig,
 };
 use super::value::Address;
 
@@ -16,7 +17,9 @@ const HOST_NAMES_MAX: usize = 64;
 /// Returns all errors of a document whose individual values are already valid.
 pub(super) fn document(document: &Document) -> Vec<ConfigError> {
     let resources = document.resources.iter().map(|resource| resource.name.as_str()).collect();
-    let mut checker = Checker { errors: Vec::new(), used: BTreeMap::new(), addresses: BTreeMap::new(), resources };
+    let common = document.common.as_ref();
+    let mut checker =
+        Checker { errors: Vec::new(), used: BTreeMap::new(), addresses: BTreeMap::new(), resources, common };
     let mut names: BTreeMap<&str, &Place> = BTreeMap::new();
     for resource in &document.resources {
         match names.insert(&resource.name, &resource.place) {
@@ -65,6 +68,7 @@ struct Checker<'a> {
     addresses: BTreeMap<Address, Vec<AddressUse<'a>>>,
     /// The names of all resources.
     resources: BTreeSet<&'a str>,
+    common: Option<&'a Sections>,
 }
 
 impl<'a> Checker<'a> {
@@ -180,8 +184,12 @@ impl<'a> Checker<'a> {
                 HostKind::Floating => vec![host.name()],
                 HostKind::Stacked(_) => Vec::new(),
             };
+            let table = disk_options(self.common, resource, Some(volume)).line("checksum-disk");
             for name in names {
                 self.record_volume_uses(&name, volume, &owner(volume));
+                if let Some(table) = table.filter(|line| !line.value.is_empty()) {
+                    self.record_use(&name, format!("disk {}", table.value), &owner(volume), &table.place);
+                }
             }
         }
     }

@@ -11,6 +11,7 @@
 //! The caller supplies file access ([`Files`]) and this host's addresses. This module applies no changes.
 
 mod check;
+mod checksums;
 mod copies;
 mod dump;
 mod dump_xml;
@@ -38,6 +39,7 @@ mod value;
 
 use core::net::IpAddr;
 
+pub(crate) use checksums::ChecksumConfig;
 pub(crate) use copies::{CopySetError, MULTI_COPY_PEERS_MAX, Rules};
 pub use error::{ConfigError, ConfigErrorKind, Place, ResolveError};
 pub use files::{Files, MemoryFiles, Unreadable, default_file};

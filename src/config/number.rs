@@ -1,5 +1,6 @@
 //! Parses numbers with suffixes, and validates option values.
 
+use super::checksums::{SCRUB_INTERVAL, scrub_interval};
 use super::error::ConfigErrorKind;
 use super::options::{Kind, OptionSpec, Unit};
 
@@ -54,6 +55,9 @@ pub(super) fn check(spec: &OptionSpec, value: &str) -> Result<(), ConfigErrorKin
         },
         Kind::Choice(words) if words.contains(&value) => Ok(()),
         Kind::Boolean if value == "yes" || value == "no" => Ok(()),
+        Kind::Text(_) if spec.name == SCRUB_INTERVAL && value != "off" && scrub_interval(value).is_none() => {
+            Err(not_allowed(spec, value))
+        }
         Kind::Text(limit) if value.len() <= limit => Ok(()),
         Kind::Words | Kind::Flag => Ok(()),
         Kind::Choice(_) | Kind::Boolean | Kind::Text(_) => Err(not_allowed(spec, value)),

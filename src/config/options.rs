@@ -4,6 +4,7 @@
 //! it. The parser, range errors, the dump, `lint` and the sample file read this table; no other code defines option
 //! names or limits.
 
+use super::checksums::SCRUB_INTERVAL;
 use super::value::{
     AfterSb0Pri, AfterSb1Pri, AfterSb2Pri, Fencing, OnCongestion, OnIoError, OnNoData, OnSuspendedPrimaryOutdated,
     ReadBalancing, ReplicationProtocol, RrConflict,
@@ -89,8 +90,8 @@ impl Settable {
     /// The options of this group, in the order of the option table.
     pub fn specs(self) -> impl Iterator<Item = &'static OptionSpec> {
         section(self.section()).filter(move |spec| match self {
-            // Both nodes must agree on the size, so only `resize` changes it.
-            Self::Disk => spec.name != "size",
+            // Both nodes must agree on the size, so only `resize` changes it. A checksum table outlasts any override.
+            Self::Disk => !["size", "checksums", "checksum-disk"].contains(&spec.name),
             Self::PeerDevice => PEER_DEVICE.contains(&spec.name),
             Self::Net | Self::Resource => true,
         })
@@ -248,6 +249,7 @@ impl OptionSpec {
             Kind::NumberOr { min, max, words } => format!("{}, {min} to {max}", words.join(", ")),
             Kind::Choice(words) => words.join(", "),
             Kind::Boolean => "yes, no".to_owned(),
+            Kind::Text(_) if self.name == SCRUB_INTERVAL => "off, or an interval such as 12h or 30d".to_owned(),
             Kind::Text(limit) => format!("text of at most {limit} bytes"),
             Kind::Flag => "no value".to_owned(),
             Kind::Words => "names".to_owned(),
@@ -453,6 +455,16 @@ table! {
             "Which node serves reads while both copies are up to date; when-congested-remote acts like prefer-local.";
         "rs-discard-granularity" number(Unit::Byte, 0, 1 << 20), None, Both, true, []
             "Resync zeroed ranges of this size by discarding; 0 is never. Unset: any zeroed range, if the peer is shimai.";
+        "checksums" Kind::Choice(&["on", "off"]), Some("off"), Ours, true, []
+            "Keep a checksum for each block, check every read, and heal damaged blocks from another copy.";
+        "checksum-disk" Kind::Text(255), None, Ours, true, []
+            "File or device for the checksums. Unset: the space that the option size leaves behind the data.";
+        "checksum-cache" number(Unit::Byte, 0, 1 << 40), Some("0"), Ours, true, []
+            "Memory for the cached checksums of this volume; 0 chooses it by the memory of the machine.";
+        "scrub-interval" Kind::Text(16), Some("30d"), Ours, true, []
+            "Time between two checks of all blocks against their checksums.";
+        "scrub-rate" number(Unit::KibibytePerSecond, 0, 4_194_304), Some("0"), Ours, true, []
+            "Highest rate of a scheduled scrub; 0 lets it pace itself.";
         "use-bmbv" Kind::Boolean, NO, Eight, false, [] "Obsolete since DRBD 8.4: use the merge function of the backing device.";
         "resync-rate" number(Unit::KibibytePerSecond, 1, 8_388_608), Some("250"), Both, true, ["rate"]
             "Resync rate if c-plan-ahead is 0, and the initial rate otherwise.";
