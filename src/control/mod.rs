@@ -13,6 +13,7 @@
 
 pub(crate) mod causes;
 pub mod checkpoint;
+pub mod checksums;
 pub mod copies;
 pub(crate) mod identity;
 mod line;
