@@ -127,7 +127,7 @@ impl Controller {
         if self.membership.freezes || self.succession.may_wait_for_quorum(now) {
             return self.self_stop_state.quorum_lost_at = None;
         }
-        let is_finished = self.self_stop_state.work.as_ref().is_some_and(|(_, transition)| transition.is_at_rest());
+        let is_finished = self.self_stop_state.work.as_ref().is_none_or(|(_, transition)| transition.is_at_rest());
         if is_finished
             && (self.is_plan_stale() || self.self_stop_state.failed_at.is_some_and(|at| now.since(at) >= RETRY_DELAY))
         {
@@ -185,10 +185,13 @@ impl Controller {
     /// Lets a running self-stop finish after quorum returns. Held steps are dropped once the lease is renewed.
     fn on_quorum_regained(&mut self, now: Instant) {
         (self.self_stop_state.quorum_lost_at, self.self_stop_state.has_killed) = (None, false);
-        let Some((_, transition)) = &self.self_stop_state.work else {
+        let SelfStop { work, held, affected, .. } = &self.self_stop_state;
+        // A second loss of quorum discards the plan, but the services that it has stopped must still be reported.
+        if work.is_none() && affected.is_empty() {
             return self.self_stop_state = SelfStop::default();
-        };
-        if !transition.is_at_rest() || (!self.self_stop_state.held.is_empty() && self.awaits_renewal()) {
+        }
+        let awaits_renewal = !held.is_empty() && self.awaits_renewal();
+        if work.as_ref().is_some_and(|(_, transition)| !transition.is_at_rest() || awaits_renewal) {
             self.self_stop_state.quorum_regained_at = Some(now);
             return self.drive_self_stop(node::Event::Tick);
         }
@@ -317,5 +320,38 @@ impl Controller {
             }
         }
         self.self_stop_state.work = Some((executor, transition));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::controller::{Event, MembershipView};
+    use crate::grants::LeaseTiming;
+    use crate::state::Incarnation;
+    use crate::status::Timestamp;
+
+    #[test]
+    fn stopped_service_is_reported_once_although_quorum_is_lost_again_at_its_return() {
+        let state = Arc::new(effective::tests::state("resource create web Dummy"));
+        let mut controller = Controller::new("a".into(), Incarnation::default(), LeaseTiming::ORDINARY, true);
+        let mut reported_at = Vec::new();
+        for at in (0..9000).step_by(100) {
+            if at == 4000 {
+                assert!(controller.self_stop_state.work.is_some(), "the self-stop has run");
+                controller.self_stop_state.affected.insert("web".into());
+            }
+            let has_quorum = matches!(at, 5000..5200 | 5500..5700 | 6000..);
+            let view = MembershipView { has_quorum, ..MembershipView::default() };
+            let (now, mut actions) = (Instant::default() + Duration::from_millis(at), Vec::new());
+            controller.handle((now, Timestamp(0)), &state, Event::Look(view), &mut actions);
+            let leaves = |entry: &Entry| matches!(entry, Entry::Report(Report::Left { .. }));
+            if actions.iter().any(|action| matches!(action, Action::Insist(entry) if leaves(entry))) {
+                reported_at.push(at);
+            }
+        }
+        assert_eq!(reported_at, [6800]);
     }
 }
