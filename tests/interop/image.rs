@@ -46,6 +46,7 @@ const PROGRAMS: &[&str] = &[
     "fsck.ext4",
     "nbd-client",
     "blkdiscard",
+    "blkid",
     "blockdev",
     "dmsetup",
     "qemu-nbd",
