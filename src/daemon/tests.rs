@@ -525,7 +525,8 @@ async fn a_resource_is_not_taken_down_for_a_disk_that_cannot_be_used() {
     std::fs::File::create(fixture.directory.path().join("blank")).unwrap().set_len(DISK_BYTES).unwrap();
     std::fs::copy(fixture.directory.path().join("data0"), fixture.directory.path().join("torn")).unwrap();
     let torn = std::fs::File::options().write(true).open(fixture.directory.path().join("torn")).unwrap();
-    // Corrupt the metadata size field in the superblock at the end of the disk.
+    // Corrupt the metadata size field in the superblock at the end of the disk, and in its copy.
+    torn.write_all_at(&[0xff; 4], DISK_BYTES - 4096 + 0x650).unwrap();
     torn.write_all_at(&[0xff; 4], DISK_BYTES - 4096 + 0x40).unwrap();
     for (unusable, code, next) in
         [("absent", 104, ""), ("blank", 119, "create-md data/1    (if the disk is the right one)"), ("torn", 119, "")]

@@ -5,7 +5,7 @@
 //! activity log to the bitmap after a crash, [`dump`] reads and writes the text of `drbdmeta dump-md`, and [`probe`]
 //! detects other data on a device.
 //!
-//! Superblock and activity log are big-endian, the bitmap is little-endian. Only activity records have a checksum.
+//! Superblock and activity log are big-endian, the bitmap is little-endian. In DRBD only activity records have a checksum.
 //!
 //! Other modules access devices, track hot extents (`activity_log`), count bits (`bitmap`) and interpret generation
 //! identifiers (`generation`).

@@ -12,7 +12,8 @@
 //!
 //! v08 keeps current, bitmap and two history generations at 08, the device uuid at 28, and the stripes at 58.
 //!
-//! There is one copy and no checksum. A torn write leaves some 512-byte sectors old and some new. Each field stays
+//! DRBD stores no checksum; shimai adds one with a second copy of the fields (`copy`), which any other writer removes.
+//! A torn write leaves some 512-byte sectors old and some new. Each field stays
 //! intact, and all fields up to the entry of peer 11 come from one write, but later peer entries and the history may be
 //! older or newer. A torn first write leaves foreign data in some sectors. A superblock read from disk is therefore
 //! [unverified](UnverifiedSuperblock) until its fields have been checked against the device and each other. No check
@@ -23,6 +24,7 @@
 //!
 //! Other modules decide when flags and generations change. [`Superblock::check_node`] checks the configured node id.
 
+mod copy;
 mod unverified;
 
 use std::ops::RangeInclusive;
@@ -37,6 +39,7 @@ use super::layout::{Format, Layout, LayoutError, Striping};
 use crate::model::generation_id::{GenerationId, GenerationSet};
 use crate::model::ids::NodeId;
 use crate::model::units::BLOCK_BYTES;
+pub(crate) use copy::{BitmapChecksum, SuperblockCopy};
 pub use unverified::UnverifiedSuperblock;
 
 /// v08, activity log known to be applied (if AL_CLEAN is set as well).

@@ -151,19 +151,21 @@ fn a_torn_superblock_is_not_attached() {
 }
 
 #[test]
-fn a_corrupt_superblock_of_v09_is_not_attached() {
+fn a_corrupt_superblock_of_v09_is_attached_only_if_its_copy_is_intact() {
     let cluster = Cluster::with_primary(Options { style: Style::Nine, ..Options::default() });
     cluster.b.ok(&["down", RESOURCE]);
     let disk = &cluster.b.disks[0];
     let offset = fs::metadata(disk).expect("it is a file").len() - 4096;
-    // The superblock has no checksum, so corruption shows only as inconsistent fields. Here it is the activity log's
+    // Without a valid copy, corruption shows only as inconsistent fields. Here it is the activity log's
     // offset.
     let whole = read_at(disk, offset, 4096);
     write_at(disk, offset + 0x44, &[0x12, 0x34]);
+    write_at(disk, offset + 0x654, &[0x12, 0x34]);
     let message = cluster.b.refused(&["up", RESOURCE], 10);
     assert!(message.contains("(119) v09 al_offset: expected -64, found 305463232"), "{message}");
-    write_at(disk, offset, &whole);
+    write_at(disk, offset + 0x600, &whole[0x600..]);
     cluster.b.up();
+    assert_eq!(read_at(disk, offset + 0x44, 4), whole[0x44..0x48]);
     cluster.assert_in_sync_and_identical();
 }
 

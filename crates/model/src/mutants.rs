@@ -310,6 +310,10 @@ pub enum Mutant {
     MonitorSeesRestart = 286,
     /// A change of the rules frees the grant while its holder has a lease.
     ChangeOfRulesFreesGrant = 287,
+    /// The superblock's fields are used although their checksummed copy differs.
+    IgnoreSuperblockCopy = 370,
+    /// An attach trusts a bitmap that does not match its checksum.
+    IgnoreBitmapChecksum = 371,
     /// A plan can demote the node that has a volume attached.
     AttachmentPinsNothing = 260,
     /// An attachment stays when another node gets the grant.

@@ -20,7 +20,7 @@ use crate::metadata::disk_record::DiskRecord;
 use crate::metadata::label::Label;
 use crate::metadata::layout::{Format, Layout, Placement, Striping, superblock_offset};
 use crate::metadata::probe::{Contents, Extent, Finding, HEAD_BYTES, UNRECOGNISED, owner, probe};
-use crate::metadata::superblock::{MAGIC, Superblock, SuperblockError, UnverifiedSuperblock};
+use crate::metadata::superblock::{MAGIC, Superblock, SuperblockCopy, SuperblockError, UnverifiedSuperblock};
 use crate::model::units::SECTOR_BYTES;
 
 const BLOCK: u64 = METADATA_BLOCK_BYTES as u64;
@@ -100,6 +100,8 @@ pub(super) struct MetadataDevice {
     label: RefCell<Option<Label>>,
     /// The disk record of that superblock, kept in the same way.
     record: RefCell<Option<DiskRecord>>,
+    /// The copy in that superblock, which is renewed in a changed one.
+    copy: RefCell<Option<SuperblockCopy>>,
 }
 
 impl MetadataDevice {
@@ -110,7 +112,13 @@ impl MetadataDevice {
         };
         let mode = Mode { read_only, direct: true, claim: slot_claim(slot), ..Mode::default() };
         let file = BlockFile::open_unused(&location.path, mode, LOCK_TIMEOUT)?;
-        Ok(Self { file, placement: location.placement, label: RefCell::default(), record: RefCell::default() })
+        Ok(Self {
+            file,
+            placement: location.placement,
+            label: RefCell::default(),
+            record: RefCell::default(),
+            copy: RefCell::default(),
+        })
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -192,6 +200,7 @@ impl MetadataDevice {
         let block = self.read(offset..offset + BLOCK).await?;
         if UnverifiedSuperblock::is_metadata(&block) {
             self.label.replace(Label::decode(&block));
+            self.copy.replace(SuperblockCopy::decode(&block));
             self.record.replace(DiskRecord::decode(&block));
         }
         Ok(block)
@@ -364,6 +373,7 @@ impl MetadataDevice {
     ) -> Result<(), OfflineError> {
         self.label.take();
         self.record.take();
+        self.copy.take();
         self.remove_superblock(layout).await?;
         bulk::zero_range(&self.file, layout.bitmap..layout.bitmap + layout.bitmap_bytes).await?;
         let bytes = layout.bitmap_words_bytes_for(superblock.effective_size_sectors);
@@ -387,6 +397,7 @@ impl MetadataDevice {
         let bytes = layout.bitmap_words_bytes_for(superblock.effective_size_sectors);
         self.write_bitmap(layout, slots, bytes).await?;
         bulk::sync(&self.file).await?;
+        self.copy.borrow_mut().iter_mut().for_each(|copy| copy.bitmap = None);
         if log_is_dirty {
             self.write_empty_log(layout).await?;
             bulk::sync(&self.file).await?;
@@ -430,6 +441,9 @@ impl MetadataDevice {
     /// Writes the superblock, durably.
     pub(super) async fn write_superblock(&self, layout: &Layout, superblock: &Superblock) -> Result<(), OfflineError> {
         let mut block = superblock.encode();
+        if let Some(copy) = *self.copy.borrow() {
+            copy.encode_into(&mut block);
+        }
         if let Some(label) = &*self.label.borrow() {
             label.encode(&mut block);
         }

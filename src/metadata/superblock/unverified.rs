@@ -5,6 +5,7 @@
 
 use bytes::Buf;
 
+use super::copy::trusted_fields;
 use super::{
     MAGIC_AT, MAGIC_V08, MAGIC_V08_UNCLEAN, MAGIC_V09, MAGICS_NEWER, MAGICS_OLDER, PEER_ENTRIES, PeerEntry, PeerFlags,
     Superblock, SuperblockError,
@@ -26,10 +27,10 @@ pub struct UnverifiedSuperblock {
 }
 
 impl UnverifiedSuperblock {
-    /// Detects the format from the magic and decodes the fields.
+    /// Detects the format from the magic and decodes the fields, from their checksummed copy if the block has one.
     pub fn decode(bytes: &[u8]) -> Result<Self, SuperblockError> {
         let block = bytes.first_chunk::<METADATA_BLOCK_BYTES>();
-        let block = block.ok_or(SuperblockError::Length { found: bytes.len() })?;
+        let block = trusted_fields(block.ok_or(SuperblockError::Length { found: bytes.len() })?);
         match (&block[MAGIC_AT..]).get_u32() {
             MAGIC_V08 => Ok(decode_v08(block, false)),
             MAGIC_V08_UNCLEAN => Ok(decode_v08(block, true)),
@@ -83,8 +84,8 @@ impl UnverifiedSuperblock {
     }
 }
 
-fn decode_v08(block: &[u8; METADATA_BLOCK_BYTES], unclean_magic: bool) -> UnverifiedSuperblock {
-    let (mut input, mut fields) = (&block[..], Superblock::without_layout(Format::V08));
+fn decode_v08(block: &[u8], unclean_magic: bool) -> UnverifiedSuperblock {
+    let (mut input, mut fields) = (block, Superblock::without_layout(Format::V08));
     fields.unclean_magic = unclean_magic;
     fields.effective_size_sectors = input.get_u64();
     fields.generations.current = GenerationId(input.get_u64());
@@ -103,8 +104,8 @@ fn decode_v08(block: &[u8; METADATA_BLOCK_BYTES], unclean_magic: bool) -> Unveri
     UnverifiedSuperblock { fields, node_id: -1, bitmap_indexes: [-1; PEER_ENTRIES] }
 }
 
-fn decode_v09(block: &[u8; METADATA_BLOCK_BYTES]) -> UnverifiedSuperblock {
-    let (mut input, mut fields) = (&block[..], Superblock::without_layout(Format::V09));
+fn decode_v09(block: &[u8]) -> UnverifiedSuperblock {
+    let (mut input, mut fields) = (block, Superblock::without_layout(Format::V09));
     let mut bitmap_indexes = [-1; PEER_ENTRIES];
     fields.effective_size_sectors = input.get_u64();
     fields.generations.current = GenerationId(input.get_u64());

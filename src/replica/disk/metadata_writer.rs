@@ -27,6 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::attached::Disk;
+use super::bitmap_check::BitmapCheck;
 use super::context::Context;
 pub(in crate::replica) use super::continuation::Then;
 use super::io::{LocalDisk, Pending};
@@ -92,6 +93,7 @@ pub(in crate::replica) struct MetadataWriter {
     /// True if a flush has failed and the bitmap pages written before it are not yet queued again.
     pub(super) may_have_lost_pages: bool,
     pub(super) primary_ind: PrimaryInd,
+    pub(super) bitmap_check: BitmapCheck,
     /// The metadata move in progress, if any. It blocks all other metadata writes.
     pub(super) moving: Option<Box<Move>>,
 }
@@ -166,12 +168,27 @@ impl LocalDisk<'_> {
         while let Some(disk) = self.attached.as_mut() {
             // Skip pages beyond the end of a device that has shrunk.
             disk.writer.forget_pages_from(disk.bitmap.page_count());
+            if disk.writer.bitmap_check.holds_pages() {
+                return self.unseal_bitmap(out);
+            }
             let Some(run) = disk.writer.start_page_write() else { return };
             let payload = disk.take_pages(run[0], run.len());
             let offset = disk.layout.bitmap_page_offset(run[0]);
             self.counters.bitmap_writes += run.len() as u64;
             self.write_metadata(out, Pending::BitmapPages(self.volume, run), offset, payload, false);
         }
+    }
+
+    /// Removes the bitmap's checksum from the superblock of a closing disk, if pages were queued after it was written.
+    fn unseal_bitmap(&mut self, out: &mut Output) {
+        let flushes = self.store.flushes_metadata(self.settings);
+        let Some(Disk { writer, layout, .. }) = self.attached.as_mut() else { return };
+        let is_due = writer.writing.is_none() && !writer.pages_queued.is_empty();
+        let Some(mut block) = writer.bitmap_check.unsealed_superblock().filter(|_| is_due).copied() else { return };
+        writer.bitmap_check.on_superblock_write(&mut block, None);
+        writer.writing = Some(writer.durable);
+        let offset = layout.superblock;
+        self.write_metadata(out, Pending::Superblock(self.volume), offset, Bytes::copy_from_slice(&block), flushes);
     }
 }
 
@@ -214,6 +231,7 @@ impl Disk {
         for (page, out) in (first..).zip(bytes.chunks_exact_mut(METADATA_BLOCK_BYTES)) {
             self.bitmap.take_page(page);
             self.bitmap.encode_page(page, out);
+            self.writer.bitmap_check.note_page(page, out);
         }
         bytes.into()
     }
@@ -295,13 +313,23 @@ impl Disk {
         }
         !(self.restores_pages() || self.writer.waits_for(Then::BitsBeforeSuperblock))
     }
+
+    /// The number of bitmap pages, if a clean close has written them all and they have bits that damage could clear.
+    fn final_pages(&self) -> Option<usize> {
+        let is_written =
+            self.writer.page_writes == 0 && self.writer.pages_queued.is_empty() && self.bitmap.dirty_count() == 0;
+        let has_bits = (0..self.bitmap.slots()).any(|slot| self.bitmap.count(slot) > 0);
+        (self.is_closing() && self.superblock.is_clean() && is_written && has_bits).then(|| self.bitmap.page_count())
+    }
 }
 
 impl Context<'_> {
     /// Writes the superblock, which must be due.
     pub(in crate::replica) fn write_superblock(&mut self) {
         let flushes = self.disk.store.flushes_metadata(self.disk.settings);
-        let (Some(block), Some(disk)) = (self.encode_superblock(), self.disk.attached.as_mut()) else { return };
+        let (Some(mut block), Some(disk)) = (self.encode_superblock(), self.disk.attached.as_mut()) else { return };
+        let final_pages = disk.final_pages();
+        disk.writer.bitmap_check.on_superblock_write(&mut block, final_pages);
         disk.writer.writing = Some(disk.writer.version);
         let (pending, offset) = (Pending::Superblock(self.disk.volume), disk.layout.superblock);
         self.disk.write_metadata(self.out, pending, offset, Bytes::copy_from_slice(&block), flushes);
@@ -311,6 +339,7 @@ impl Context<'_> {
 impl MetadataWriter {
     pub(in crate::replica) fn on_superblock_written(&mut self) {
         self.durable = self.writing.take().expect("one superblock write is in flight");
+        self.bitmap_check.on_superblock_written();
     }
 
     /// The superblock in memory has changed. Returns the version that will be durable when it has been written.

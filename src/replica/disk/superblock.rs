@@ -10,6 +10,7 @@ use super::metadata_writer::Then;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::flags::{DeviceFlags, PeerFlags};
 use crate::metadata::layout::Format;
+use crate::metadata::superblock::SuperblockCopy;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// The progress towards clearing PRIMARY_IND, which must wait until the bits that the activity log covered are on disk.
@@ -53,9 +54,10 @@ impl Context<'_> {
         }
     }
 
-    /// The superblock as it is written to the disk, with the owner label and the disk record.
+    /// The superblock as it is written to the disk, with its copy, the owner label and the disk record.
     pub(super) fn encode_superblock(&mut self) -> Option<[u8; METADATA_BLOCK_BYTES]> {
         let mut block = self.disk.attached.as_ref()?.superblock.encode();
+        SuperblockCopy::default().encode_into(&mut block);
         self.disk.store.write_label(&self.facts, &mut block);
         self.disk.record.record().encode_into(&mut block);
         Some(block)

@@ -2,12 +2,12 @@
 
 use crate::control::refusal::ConfigurationRefusal;
 use crate::metadata::layout::{Layout, Placement, superblock_offset};
-use crate::metadata::superblock::{Superblock, SuperblockError};
+use crate::metadata::superblock::{BitmapChecksum, Superblock, SuperblockError};
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::event::DeviceFacts;
 
-/// A decoded superblock and its layout, or why it is not valid for this disk.
-pub(super) type Candidate = Result<(Superblock, Layout), SuperblockError>;
+/// A decoded superblock with its layout and the bitmap's checksum, or why it is not valid for this disk.
+pub(super) type Candidate = Result<(Superblock, Layout, Option<BitmapChecksum>), SuperblockError>;
 
 /// A search through the possible locations of the superblock. A location is the size of a device that would end there.
 #[derive(Debug)]

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use self::locate::{Candidate, Search};
 pub(in crate::replica) use self::size::SizeConflict;
 use super::attached::{Disk, capacity};
+use super::bitmap_check::BitmapCheck;
 use super::context::{Context, Outcome};
 use super::io::Pending;
 use super::metadata_move::{self, Place};
@@ -36,7 +37,7 @@ use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::activity_record::{Replay, replay};
 use crate::metadata::flags::{DeviceFlags, PeerFlags};
 use crate::metadata::layout::{Format, Layout, Placement, superblock_offset};
-use crate::metadata::superblock::{Superblock, SuperblockError, UnverifiedSuperblock};
+use crate::metadata::superblock::{BitmapChecksum, Superblock, SuperblockCopy, SuperblockError, UnverifiedSuperblock};
 use crate::model::ids::CommandId;
 use crate::model::mutants::Mutant;
 use crate::model::state::DiskState;
@@ -60,7 +61,7 @@ pub(in crate::replica) struct Attach {
 enum Stage {
     /// Searching for the superblock, which has several possible locations if the device has grown.
     FindingSuperblock(Search),
-    ReadingLog(Box<Superblock>, Layout, DeviceFacts),
+    ReadingLog(Box<Superblock>, Layout, DeviceFacts, Option<BitmapChecksum>),
     /// Reading the bitmap from this page on.
     ReadingBitmap {
         page: usize,
@@ -136,8 +137,8 @@ impl Backing {
             Stage::FindingSuperblock(search) => {
                 self.on_superblock_read(cx, command, search, &bytes).map(|()| Outcome::Continue)
             }
-            Stage::ReadingLog(superblock, layout, facts) => {
-                let replay = self.on_log_read(cx, *superblock, layout, facts, &bytes)?;
+            Stage::ReadingLog(superblock, layout, facts, checksum) => {
+                let replay = self.on_log_read(cx, *superblock, layout, facts, checksum, &bytes)?;
                 Ok(Outcome::MetadataLoaded(LoadedMetadata { command, replay }))
             }
             Stage::ReadingBitmap { page, replay } => {
@@ -167,11 +168,12 @@ impl Backing {
         }
         let (device_bytes, facts, candidate) = search.choose()?;
         cx.disk.record.load(cx.resource, cx.disk.volume, self.incarnations, device_bytes);
-        let (mut superblock, layout) = candidate.map_err(|error| invalid_superblock(&error, &cx.resource.name))?;
+        let (mut superblock, layout, checksum) =
+            candidate.map_err(|error| invalid_superblock(&error, &cx.resource.name))?;
         cx.disk.store.check_owner(cx.out, cx.disk.settings, device_bytes, &mut superblock)?;
         let (contents, capacity) = (&mut cx.disk.store.contents, capacity(&layout, &facts));
         contents.check_attach(cx.resource, cx.disk.settings, &superblock, capacity)?;
-        let attach = Attach { command, stage: Stage::ReadingLog(Box::new(superblock), layout, facts) };
+        let attach = Attach { command, stage: Stage::ReadingLog(Box::new(superblock), layout, facts, checksum) };
         self.read_metadata(cx, attach, layout.activity_log, layout.striping.ring_blocks().into());
         Ok(())
     }
@@ -186,7 +188,14 @@ impl Backing {
         let peers = node_ids::slot_owners(cx);
         superblock.check_granularity()?;
         superblock.check_node(cx.resource.node_id, &peers)?;
-        Ok((superblock, layout))
+        if SuperblockCopy::corrects(block) {
+            let number = cx.facts.number;
+            let message = format!(
+                "volume {number}: the superblock is damaged or was only partly written, and is restored from its copy"
+            );
+            cx.out.log(LogLevel::Info, message);
+        }
+        Ok((superblock, layout, SuperblockCopy::decode(block).and_then(|copy| copy.bitmap)))
     }
 
     /// Creates the attached disk, and returns what its activity log says.
@@ -196,6 +205,7 @@ impl Backing {
         mut superblock: Superblock,
         layout: Layout,
         facts: DeviceFacts,
+        checksum: Option<BitmapChecksum>,
         bytes: &[u8],
     ) -> Result<Replay, Refusal> {
         let sectors = size::initial_sectors(cx, &superblock, capacity(&layout, &facts))?;
@@ -227,6 +237,7 @@ impl Backing {
             layout,
             superblock,
         });
+        disk.writer.bitmap_check = BitmapCheck::new(checksum);
         cx.disk.checkpoints.restore(disk);
         Ok(replay)
     }
@@ -242,6 +253,7 @@ impl Backing {
         let disk = cx.disk.attached.as_mut().expect("made before its bitmap is read");
         for piece in bytes.chunks_exact(METADATA_BLOCK_BYTES) {
             disk.bitmap.load_page(page, piece);
+            disk.writer.bitmap_check.note_page(page, piece);
             page += 1;
         }
         let pages = disk.bitmap.page_count();
@@ -278,6 +290,13 @@ impl Backing {
         for index in 0..32 {
             set_all |= disk.superblock.peer_flag(index, PeerFlags::FULL_SYNC);
             disk.superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, false);
+        }
+        if !set_all && disk.writer.bitmap_check.is_damaged() {
+            set_all = true;
+            let number = cx.facts.number;
+            let message =
+                format!("volume {number}: the bitmap does not match its checksum, so everything is marked out of sync");
+            cx.out.log(LogLevel::Warn, message);
         }
         if set_all {
             (0..disk.bitmap.slots()).for_each(|slot| disk.bitmap.set_all(slot));
