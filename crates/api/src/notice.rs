@@ -67,6 +67,14 @@ pub enum Note {
     Detached { volume: String, node: String },
     #[error("saved the options of {volume}, which its nodes now apply")]
     OptionsSaved { volume: String },
+    #[error("the copy on {node} has checksums now; a scrub computes those of the existing data")]
+    ChecksumsEnabled { node: String },
+    #[error("the copy on {node} gets its checksums when it runs again")]
+    ChecksumsDeferred { node: String },
+    #[error(
+        "{volume} has no checksums; when every member is online with shimai 0.3.0 or later, run `shimai volume set {volume} checksums=on`"
+    )]
+    ChecksumsUnsupported { volume: String },
     #[error("saved the labels of {volume}")]
     LabelsSaved { volume: String },
     #[error("the size of {volume} is {}", format_size(*.size))]
@@ -163,6 +171,8 @@ pub enum Warning {
         "WARNING: the ext4 file system cannot grow while it is mounted, because shimaid on {node} lacks CAP_SYS_RESOURCE"
     )]
     FileSystemCannotGrow { node: String },
+    #[error("WARNING: the copy on {node} has no checksums yet, and that node keeps trying: {problem}")]
+    ChecksumsPending { node: String, problem: String },
     #[error("WARNING: rebuild-after has no effect while {volume} has several sites")]
     RebuildHasNoEffect { volume: String },
     #[error("WARNING: the option {option} has no effect, because {volume} follows the multi-copy rules")]

@@ -1,5 +1,6 @@
 //! The objects of a cluster as callers see them. Sizes are in bytes, and times in seconds since 1970.
 
+mod checksums;
 mod cluster;
 mod export;
 mod pool;
@@ -8,6 +9,7 @@ mod volume;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::checksums::ChecksumView;
 pub use self::cluster::{HealthProblem, HealthStatus, HealthView, MemberView, OperationState, OperationView};
 pub use self::export::ExportView;
 pub use self::pool::{PoolKind, PoolUsage, PoolView};

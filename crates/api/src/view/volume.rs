@@ -157,6 +157,9 @@ pub struct CopyView {
     /// The age of the oldest write that an asynchronous copy lacks, if the Primary knows it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag_ms: Option<u64>,
+    /// What the checksums have found. Absent if the copy has none, or if its node was not asked or did not reply.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checksums: Option<super::ChecksumView>,
 }
 
 /// One snapshot of a volume.

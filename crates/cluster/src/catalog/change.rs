@@ -62,7 +62,7 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
             return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("why {name}")));
         }
         if let Some(pool) = &copy.disk.pool {
-            check_room(&edit.catalog, offers, (pool, node), size - volume.size)?;
+            check_room(&edit.catalog, offers, (pool, node), volume.stored_bytes(size - volume.size))?;
         }
         operation.nodes.insert(node.clone(), Progress::default());
     }
@@ -122,7 +122,7 @@ pub fn plan_rollback(
             continue;
         }
         let pool = copy.disk.pool.as_ref().unwrap_or(&volume.pool);
-        check_room(&edit.catalog, offers, (pool, node), source.size)?;
+        check_room(&edit.catalog, offers, (pool, node), volume.stored_bytes(source.size))?;
         let was_resync_target = has_disk_problem(edit.state, name, &volume, node)
             || volume.needs_resize && holder(edit.state, name) != Some(node.as_str());
         let progress = Progress { was_resync_target, ..successor(edit, name, pool, copy, source_on(&source, node)) };
@@ -181,7 +181,7 @@ pub fn plan_replace(
     check_managed(edit, name, &volume)?;
     check_pool(&edit.catalog, pool)?;
     check_pool_on(&edit.catalog, pool, node)?;
-    check_room(&edit.catalog, offers, (pool, node), volume.size)?;
+    check_room(&edit.catalog, offers, (pool, node), volume.stored_bytes(volume.size))?;
     let progress = successor(edit, name, pool, copy, Source::Peer);
     if old_node != node {
         let minor = free_minor(&edit.catalog, offers, node, copy.minor);
@@ -300,6 +300,12 @@ pub fn record_adoption(edit: &mut Edit<'_>, name: &str, mut volume: Volume) -> R
     }
     if volume.is_multi_copy {
         edit.require_copies_level();
+    }
+    if !volume.has_checksums() {
+        volume.set_checksums(false);
+    }
+    if volume.has_safety_level_option() {
+        edit.require_safety_level();
     }
     (volume.id, volume.created) = (edit.random(), edit.now);
     let nodes = volume.copies.keys().map(String::as_str).collect::<Vec<_>>().join(", ");

@@ -67,7 +67,7 @@ pub fn plan_add_copy(
         let pool = request.pool.as_deref().unwrap_or_else(|| copy_pool(&volume, request.replaces.as_deref()));
         check_pool(&edit.catalog, pool)?;
         check_pool_on(&edit.catalog, pool, node)?;
-        check_room(&edit.catalog, offers, (pool, node), volume.size)?;
+        check_room(&edit.catalog, offers, (pool, node), volume.stored_bytes(volume.size))?;
         progress.new_disk = Some(edit.new_disk(name, pool));
     }
     add_host(&mut set, node, &progress).map_err(|why| cannot_add(name, node, &why.message))?;

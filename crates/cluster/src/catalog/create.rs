@@ -92,6 +92,7 @@ pub fn check_new_volume(edit: &Edit<'_>, request: &NewVolume, origin: Origin<'_>
             let source = catalog.volume(volume)?;
             // The options of an adopted volume may configure its own TLS, and the quorum options fit its own copies.
             let options = source.options.iter().filter(|(name, _)| *name != "net.tls" && !is_multi_copy_option(name));
+            let options = options.filter(|(name, _)| *name != super::CHECKSUM_DISK_OPTION);
             let options = options.map(|(name, value)| (name.clone(), value.clone())).collect();
             (
                 Volume { size, pool: source.pool.clone(), options, uses_member_tls: true, ..Volume::default() },
@@ -138,7 +139,7 @@ pub fn plan_create(
     let is_remote = |snapshot: &&Snapshot| !online().any(|node| snapshot.parts.contains_key(node));
     let remote = snapshot.as_ref().filter(is_remote).map(|it| remote_source(edit.state, it)).transpose()?;
     let is_larger = snapshot.as_ref().is_some_and(|snapshot| snapshot.size < volume.size);
-    if nodes.len() == 1 || remote.is_some() || is_larger {
+    if nodes.len() == 1 || remote.is_some() || is_larger || volume.has_safety_level_option() {
         edit.require_safety_level();
     } else if volume.is_multi_copy || volume.rebuild_after_seconds.is_some() {
         edit.require_copies_level();
@@ -304,8 +305,9 @@ pub(super) fn check_room(
         progress.stage == Stage::Planned
             && progress.new_disk.as_ref().is_some_and(|disk| disk.pool.as_deref() == Some(pool))
     };
-    let operations = catalog.volumes.values().filter_map(|volume| volume.operation.as_ref());
-    let promised: u64 = operations.filter(|it| it.nodes.get(node).is_some_and(is_unbuilt)).map(|it| it.size).sum();
+    let operations = catalog.volumes.values().filter_map(|volume| Some((volume, volume.operation.as_ref()?)));
+    let unbuilt = operations.filter(|(_, it)| it.nodes.get(node).is_some_and(is_unbuilt));
+    let promised: u64 = unbuilt.map(|(volume, it)| volume.stored_bytes(it.size)).sum();
     let (free, percent) = (offer.usage.free.saturating_sub(promised), offer.usage.used_percent);
     let needed = room_for_disk(bytes);
     let message = match offer.usage.is_thin {

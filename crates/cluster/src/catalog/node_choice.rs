@@ -40,7 +40,7 @@ impl Candidates {
     fn find(edit: &Edit<'_>, volume: &Volume, pool: &str, snapshot: Option<&Snapshot>, offers: &NodeOffers) -> Self {
         let (configuration, mut nodes, mut objections) = (edit.configuration(), Vec::new(), Vec::new());
         for node in configuration.nodes.iter().map(|node| &node.name).filter(|node| volume.host(node).is_none()) {
-            match free_space(edit, &configuration, (pool, node), volume.size, offers) {
+            match free_space(edit, &configuration, (pool, node), volume.stored_bytes(volume.size), offers) {
                 Ok(free) => {
                     objections.extend(check_node(edit.state, node).err());
                     nodes.push(Candidate {
@@ -136,7 +136,7 @@ pub(super) fn choose_nodes(
     let (name, copies, mut nodes) = (&request.name, copy_count(request)?, request.nodes.clone());
     let candidates = Candidates::find(edit, volume, &volume.pool, snapshot, offers);
     for node in &nodes {
-        free_space(edit, &candidates.configuration, (&volume.pool, node), volume.size, offers)?;
+        free_space(edit, &candidates.configuration, (&volume.pool, node), volume.stored_bytes(volume.size), offers)?;
     }
     while nodes.len() < copies {
         let best = candidates.best(&nodes);

@@ -153,7 +153,11 @@ impl SnapshotRetention {
             );
             return (is_due && has_older).then(|| (name.clone(), message));
         }
-        let needed = rollback_room(catalog, change, stored.iter().map(|(_, it)| room_for_disk(it.size)).sum());
+        let needed = rollback_room(
+            catalog,
+            change,
+            stored.iter().map(|(_, it)| room_for_disk(record.stored_bytes(it.size))).sum(),
+        );
         // Two snapshots of the same data differ slightly in the space that they take.
         let has_taken_room = before.free.saturating_sub(after.free) > record.size / 100;
         let is_due = match has_older {
@@ -177,7 +181,7 @@ fn rollback_room(catalog: &Catalog, PoolChange { node, pool, after, .. }: &PoolC
             unallocated = unallocated.saturating_sub(volume.size);
         }
         if copy.disk.pool.as_ref().unwrap_or(&volume.pool) == pool {
-            needs.extend(volume.snapshots.values().map(|snapshot| room_for_disk(snapshot.size)));
+            needs.extend(volume.snapshots.values().map(|snapshot| room_for_disk(volume.stored_bytes(snapshot.size))));
         }
     }
     let attainable = unallocated.min(after.free.saturating_add(reclaimable));

@@ -1,6 +1,7 @@
 //! The catalog's records in the cluster log, and how every member applies a change. [`crate::catalog`] decides the changes.
 
 mod attachment;
+mod checksums;
 mod error;
 mod export;
 pub(crate) mod kept_services;
@@ -10,6 +11,7 @@ mod types;
 
 pub(super) use attachment::end_at_foreign_grant;
 pub use attachment::{Attachment, DetachRequest, attachment, pinned_node};
+pub use checksums::CHECKSUM_DISK_OPTION;
 pub use error::{CatalogError, check_name};
 pub use export::{EXPORT_PORT, VolumeExport};
 pub use requests::{Goal, RequestKey, RequestRecord};

@@ -87,6 +87,12 @@ pub enum StorageKind {
     VolumeDetached,
     /// An attachment has ended with its device or with its node's lease.
     AttachmentLost,
+    /// Damaged blocks of a copy or a snapshot were rewritten from another node.
+    BlocksHealed,
+    /// A copy or a snapshot has damaged blocks that no node could heal.
+    BlocksBad,
+    /// A scrub has checked every block of a copy.
+    ScrubFinished,
     /// An event that a later release reports.
     #[serde(other)]
     Unknown,
@@ -113,7 +119,7 @@ const fn kind_info(
 }
 
 #[rustfmt::skip]
-const KIND_INFO: [KindInfo; 36] = {
+const KIND_INFO: [KindInfo; 39] = {
     use {EventKind::{Failed, Started, Stopped}, StorageKind as S};
     [
         kind_info(S::DiskFailed, "disk-failed", Failed, "disk", "disk of {services} failed on {node}: {detail}"),
@@ -151,6 +157,9 @@ const KIND_INFO: [KindInfo; 36] = {
         kind_info(S::RolledBack, "rolled-back", Stopped, "rollback", "volume {services} rolled back to snapshot {detail}"),
         kind_info(S::BackupFinished, "backup-finished", Stopped, "backup", "backup of {services} finished on {node}: {detail}"),
         kind_info(S::BackupFailed, "backup-failed", Failed, "backup", "backup of {services} failed on {node}: {detail}"),
+        kind_info(S::BlocksHealed, "blocks-healed", Failed, "checksum", "damaged blocks of {services} healed on {node}: {detail}"),
+        kind_info(S::BlocksBad, "blocks-bad", Failed, "healing", "damaged blocks of {services} cannot be healed on {node}: {detail}"),
+        kind_info(S::ScrubFinished, "scrub-finished", Stopped, "scrub", "scrub of {services} finished on {node}"),
         kind_info(S::CopyLeftBehind, "copy-left-behind", Failed, "copy", "copy of {services} on {node} left behind: {detail}"),
     ]
 };

@@ -1,0 +1,54 @@
+//! The checksum options of a volume. They are ordinary `.res` options, which a member below level 3 cannot parse.
+
+use super::Volume;
+
+/// The key in [`Volume::options`] that turns the checksums on.
+const SWITCH: &str = "disk.checksums";
+
+/// The key in [`Volume::options`] that names the file or device for the table of an adopted disk.
+pub const CHECKSUM_DISK_OPTION: &str = "disk.checksum-disk";
+
+/// A page of the table covers 896 blocks. The rest of the margin is for the region map.
+const DATA_BYTES_PER_TABLE_BYTE: u64 = 890;
+
+impl Volume {
+    /// Whether each copy is to keep a checksum for each block.
+    #[must_use]
+    pub fn has_checksums(&self) -> bool {
+        self.options.get(SWITCH).is_some_and(|value| value == "on")
+    }
+
+    /// Turns the checksums on or off. Off leaves no option behind, so that members of any level can run the volume.
+    pub fn set_checksums(&mut self, is_on: bool) {
+        self.options.remove(SWITCH);
+        self.options.extend(is_on.then(|| (SWITCH.to_owned(), "on".to_owned())));
+    }
+
+    /// Whether the volume has an option that needs [`SAFETY_LEVEL`](super::SAFETY_LEVEL).
+    #[must_use]
+    pub fn has_safety_level_option(&self) -> bool {
+        let is_about_checksums = |key: &String| key.starts_with("disk.checksum") || key.starts_with("disk.scrub-");
+        self.allows_network_writes || self.options.keys().any(is_about_checksums)
+    }
+
+    /// The space that `bytes` of this volume's data take on a disk, with their checksums.
+    pub(crate) fn stored_bytes(&self, bytes: u64) -> u64 {
+        bytes + if self.has_checksums() { bytes / DATA_BYTES_PER_TABLE_BYTE } else { 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checksums_need_the_level_and_space_only_while_they_are_on() {
+        let mut volume = Volume::default();
+        volume.set_checksums(true);
+        assert!(volume.has_safety_level_option() && volume.stored_bytes(896 << 30) > 897 << 30);
+        volume.set_checksums(false);
+        assert_eq!((&volume, volume.stored_bytes(1 << 40)), (&Volume::default(), 1 << 40));
+        volume.options.insert("disk.scrub-interval".into(), "7d".into());
+        assert!(volume.has_safety_level_option());
+    }
+}
