@@ -6,6 +6,7 @@
 //!
 //! [`Report`] is its released part. `daemon` collects the view and serves HTTP.
 
+pub(crate) mod activity;
 pub mod check;
 pub(crate) mod copies;
 pub mod metrics;
@@ -15,6 +16,7 @@ pub mod snmp;
 pub(crate) mod storage_query;
 pub(crate) mod storage_text;
 pub(crate) mod storage_view;
+pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
 pub(crate) mod view;

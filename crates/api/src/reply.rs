@@ -4,7 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::view::{
-    HealthView, List, MemberView, OperationView, PoolView, ScheduleView, SnapshotView, StorageView, VolumeView,
+    ActivityView, HealthView, List, MemberView, OperationView, PoolView, ScheduleView, SnapshotView, StorageView,
+    SummaryView, VolumeView, WhyView,
 };
 use crate::{Described, Note, Warning};
 
@@ -31,6 +32,12 @@ pub enum Reply {
     Operation(Box<OperationView>),
     /// The health of the cluster.
     Health(HealthView),
+    /// The whole cluster in brief.
+    Summary(Box<SummaryView>),
+    /// The traffic and the replication of one volume.
+    Activity(ActivityView),
+    /// The explanation of one volume's state.
+    Why(WhyView),
     /// All pools and volumes.
     Storage(StorageView),
     /// A volume as `.res` text.

@@ -36,6 +36,12 @@ pub enum Request {
     Operation(OperationQuery),
     /// Returns the health of the cluster. The reply is `Health`.
     Health,
+    /// Returns the health, and the state of each node, volume and service. The reply is `Summary`.
+    Summary,
+    /// Returns the traffic and the replication of the named volume on each host. The reply is `Activity`.
+    Activity(String),
+    /// Explains the state of the named volume. The reply is `Why`.
+    Why(String),
     /// Returns all pools and volumes without asking any node, at once or after a change. The reply is `Storage`.
     Watch(Watch),
     /// Returns the named volume as `.res` text, with its secrets. The reply is `Definition`.

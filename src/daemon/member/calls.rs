@@ -11,7 +11,7 @@ use super::node::Node;
 use super::volume_definitions;
 use crate::cluster::catalog::{CATALOG_LEVEL, CatalogError};
 use crate::daemon::host::member_calls::{TYPED_PREFIX, reply};
-use crate::daemon::monitoring::health;
+use crate::daemon::monitoring::{health, summary};
 use crate::daemon::resources::rollout::{ActiveRollouts, PhaseRequest};
 use crate::daemon::resources::{multi_copy, nbd_ports};
 use crate::daemon::storage::forward::ForwardedJobs;
@@ -31,6 +31,7 @@ enum Request {
     Snapshot(snapshots::Question),
     BackupDirectory(PathBuf),
     Warnings { includes_pools: bool },
+    Activity(String),
     CopyStatus(String),
     ExportState((String, u64)),
     VolumeStatus(String),
@@ -56,6 +57,7 @@ impl Request {
             schedules::TOPIC => from_str(json).map(Self::BackupDirectory),
             multi_copy::STATUS_TOPIC => from_str(json).map(Self::CopyStatus),
             health::TOPIC => from_str(json).map(|includes_pools| Self::Warnings { includes_pools }),
+            summary::ACTIVITY_TOPIC => from_str(json).map(Self::Activity),
             export_port::TOPIC => from_str(json).map(Self::ExportState),
             probe::STATUS_TOPIC => from_str(json).map(Self::VolumeStatus),
             users::TOPIC => from_str(json).map(Self::VolumeUsers),
@@ -108,6 +110,7 @@ fn dispatch(
         R::Warnings { includes_pools } => {
             in_task(async move { reply(call, Ok(health::local_reply(&node, includes_pools).await)) })
         }
+        R::Activity(name) => in_task(async move { reply(call, Ok(summary::local_activity(&node, &name).await)) }),
         R::ExportState((name, version)) => {
             in_task(async move { reply(call, Ok(export_port::local_state(&node, &name, version).await)) })
         }

@@ -8,4 +8,5 @@ pub(super) mod health;
 pub(super) mod io_backend;
 pub(super) mod node;
 pub(super) mod storage_status;
+pub(super) mod summary;
 pub(super) mod telemetry;

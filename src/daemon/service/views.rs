@@ -15,8 +15,8 @@ use crate::cluster::report::health::HealthWarning;
 use crate::cluster::state::{ClusterState, Member, MemberKind};
 use crate::daemon::host::membership;
 use crate::daemon::host::reply_sink::ReplySink;
-use crate::daemon::monitoring::health;
 use crate::daemon::monitoring::storage_status::{from_log, measure_pools};
+use crate::daemon::monitoring::{health, summary};
 use crate::daemon::node::Node;
 use crate::daemon::resources::multi_copy;
 use crate::daemon::storage::probe::probe;
@@ -39,6 +39,9 @@ const WATCH_SECONDS_MAX: u32 = 300;
 pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &ReplySink) -> Result<Reply, ApiError> {
     match request {
         Request::Health => return Ok(Reply::Health(health_view(node).await)),
+        Request::Summary => return Ok(Reply::Summary(Box::new(summary::of_cluster(node).await))),
+        Request::Activity(name) => return summary::volume_activity(node, name).await.map(Reply::Activity),
+        Request::Why(name) => return summary::why(node, name).await.map(Reply::Why),
         Request::Operation(query) => return operation(node, query, out).await.map_err(api_error),
         Request::Watch(watch) => wait_for_change(node, watch).await.map_err(api_error)?,
         _ => {}

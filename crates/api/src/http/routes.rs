@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use super::{Names, Route, request_schema};
 use crate::view::{
-    HealthView, List, MemberView, OperationView, PoolView, ScheduleView, SnapshotView, StorageView, VolumeView,
+    ActivityView, HealthView, List, MemberView, OperationView, PoolView, ScheduleView, SnapshotView, StorageView,
+    SummaryView, VolumeView, WhyView,
 };
 use crate::{Action as A, Change, ChangeOptions, Request as R, Selection};
 
@@ -21,6 +22,8 @@ fn cluster() -> Vec<Route> {
     vec![
         query::<_, HealthView>("/v1/health", |_: Selection| R::Health)
             .named("GetHealth", "Returns the health of the cluster."),
+        query::<_, SummaryView>("/v1/summary", |_: Selection| R::Summary)
+            .named("GetSummary", "Returns the health, and the state of each node, volume and service."),
         query::<_, StorageView>("/v1/watch", R::Watch).optional(&["after", "wait-seconds"]),
         list::<MemberView>("/v1/nodes", R::Nodes).named("ListNodes", "Lists the members."),
         item::<MemberView>("/v1/nodes/{node}", R::Nodes).named("GetNode", "Returns one member."),
@@ -51,6 +54,12 @@ fn volumes() -> Vec<Route> {
     vec![
         list::<VolumeView>("/v1/volumes", R::Volumes).named("ListVolumes", "Lists the volumes.").optional(&["labels"]),
         item::<VolumeView>("/v1/volumes/{volume}", R::Volumes).named("GetVolume", "Returns one volume with its users."),
+        query::<_, ActivityView>("/v1/volumes/{volume}/activity", |it: Selection| {
+            R::Activity(it.volume.unwrap_or_default())
+        })
+        .named("GetActivity", "Returns the traffic and the replication of one volume on each host."),
+        query::<_, WhyView>("/v1/volumes/{volume}/why", |it: Selection| R::Why(it.volume.unwrap_or_default()))
+            .named("ExplainVolume", "Explains the state of one volume."),
         change("POST", "/v1/volumes", A::CreateVolume)
             .required(&["name"])
             .optional(&["size", "source", "pool", "nodes", "copies", "multi-copy", "vip", "options", "labels"])

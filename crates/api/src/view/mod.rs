@@ -1,18 +1,24 @@
 //! The objects of a cluster as callers see them. Sizes are in bytes, and times in seconds since 1970.
 
+mod activity;
 mod checksums;
 mod cluster;
 mod export;
 mod pool;
+mod summary;
 mod volume;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::activity::{ActivityView, HostActivity, LinkView, SyncProgress, TrafficView, WhyView};
 pub use self::checksums::ChecksumView;
 pub use self::cluster::{HealthProblem, HealthStatus, HealthView, MemberView, OperationState, OperationView};
 pub use self::export::ExportView;
 pub use self::pool::{PoolKind, PoolUsage, PoolView};
+pub use self::summary::{
+    CauseView, ConsequenceView, CopyState, EventView, NodeSummary, ServiceSummary, SummaryView, VolumeSummary,
+};
 pub use self::volume::{
     AttachmentView, CopyView, Job, ScheduleView, SnapshotView, UserKind, UserView, VolumeState, VolumeView,
 };

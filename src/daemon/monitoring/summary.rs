@@ -1,0 +1,76 @@
+//! Collects the summary of the cluster, and the activity and the explanation of one volume.
+//!
+//! These queries also work on a node that is in no cluster, and for the resources of `.res` files.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+
+use super::collector::{self, REPORT_CACHE_TIME};
+use super::node::Node;
+use super::{cluster_advice, health, storage_status};
+use crate::api::view::{ActivityView, CopyState, HostActivity, SummaryView, VolumeSummary, WhyView};
+use crate::api::{ApiError, ErrorKind, build};
+use crate::daemon::host::member_calls;
+use crate::io::task::boxed;
+use crate::replica::why::Explanation;
+use crate::watch::view::NodeView;
+use crate::watch::{Warning, activity, summary};
+
+/// The topic of the member call that asks a host for its activity. The question is the volume's name.
+pub(in crate::daemon) const ACTIVITY_TOPIC: &str = "volume-activity";
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(in crate::daemon) async fn of_cluster(node: &Arc<Node>) -> SummaryView {
+    let Some(manager) = node.try_manager() else { return summary::of(&health::report(node).await, None) };
+    let warnings = health::warnings(node).await;
+    let mut view = NodeView::clone(&*collector::report(node, REPORT_CACHE_TIME).await);
+    let state = manager.consensus().latest();
+    // The cluster's warnings cover its own volumes, and are the same on all members.
+    view.report.warnings.retain(|warning| !summary::is_managed(&state, &warning.subject));
+    summary::of(&view.with_warnings(warnings), Some(&*state))
+}
+
+async fn find_volume(node: &Arc<Node>, name: &str) -> Result<VolumeSummary, ApiError> {
+    let view = collector::report(node, REPORT_CACHE_TIME).await;
+    let state = node.try_manager().map(|manager| manager.consensus().latest());
+    summary::volume(&view.report, state.as_deref(), name)
+        .ok_or_else(|| ApiError::new(ErrorKind::NotFound, format!("there is no volume {name:?}")).next("status"))
+}
+
+pub(in crate::daemon) async fn local_activity(node: &Arc<Node>, name: &str) -> Option<HostActivity> {
+    activity::of(&collector::report(node, REPORT_CACHE_TIME).await.report, name)
+}
+
+/// Asks all hosts of the volume at once.
+pub(in crate::daemon) async fn volume_activity(node: &Arc<Node>, name: &str) -> Result<ActivityView, ApiError> {
+    let mut calls = JoinSet::new();
+    for (host, state) in find_volume(node, name).await?.copies {
+        let is_asked = host != node.name() && state != CopyState::Offline;
+        let Some(manager) = node.try_manager().filter(|_| is_asked) else { continue };
+        let name = name.to_owned();
+        calls.spawn(boxed(async move {
+            let reply =
+                member_calls::ask::<_, Option<HostActivity>>(&manager, &host, ACTIVITY_TOPIC, &name, CALL_TIMEOUT);
+            reply.await.ok().flatten()
+        }));
+    }
+    let mut hosts = Vec::from_iter(local_activity(node, name).await);
+    hosts.extend(calls.join_all().await.into_iter().flatten());
+    hosts.sort_by(|one, other| one.node.cmp(&other.node));
+    Ok(build!(ActivityView { hosts }))
+}
+
+/// The part of `why` that is the same on all members. The activity has what each host adds.
+pub(in crate::daemon) async fn why(node: &Arc<Node>, name: &str) -> Result<WhyView, ApiError> {
+    let service = find_volume(node, name).await?.name;
+    let mut found = storage_status::explain(node, Some(name)).await;
+    for (subject, Explanation { fact, rule, command }) in cluster_advice::warnings(node, Some(name)).await {
+        if !found.iter().any(|known| known.subject == subject && known.fact == fact) {
+            found.push(Warning { subject, fact, rule, command });
+        }
+    }
+    let placement = cluster_advice::run_blocking(node, move |manager| manager.why(&service)).await.flatten();
+    Ok(build!(WhyView { problems: found.into_iter().map(activity::problem).collect(), placement }))
+}

@@ -1,0 +1,49 @@
+//! Extracts the traffic and the replication of one resource from a node's report.
+
+use super::{Report, ResourceReport, Warning};
+use crate::api::build;
+use crate::api::view::{HealthProblem, HostActivity, LinkView, SyncProgress, TrafficView};
+use crate::control::status::{PeerVolumeStatus, SyncStatus};
+use crate::control::vitals::Traffic;
+
+/// `None` if the resource is not up, or does not respond.
+pub(crate) fn of(report: &Report, name: &str) -> Option<HostActivity> {
+    let ResourceReport { status, vitals } = report.resources.iter().find(|it| it.status.name == name)?;
+    let links = status.peers.iter().flat_map(|peer| peer.volumes.iter().map(move |volume| link(&peer.name, volume)));
+    Some(build!(HostActivity {
+        node: report.node.clone(),
+        at_ms: report.at_ms,
+        reads: traffic(vitals.reads),
+        writes: traffic(vitals.writes),
+        links: links.collect(),
+        out_of_sync_map: vitals.volumes.iter().flat_map(|volume| volume.map.iter().copied()).collect(),
+        problems: report.warnings.iter().filter(|it| it.subject == name).cloned().map(problem).collect(),
+    }))
+}
+
+pub(crate) fn problem(Warning { subject, fact, rule, command }: Warning) -> HealthProblem {
+    build!(HealthProblem { subject, fact, rule, command: command.unwrap_or_default() })
+}
+
+fn traffic(Traffic { requests, bytes, waited_us, .. }: Traffic) -> TrafficView {
+    build!(TrafficView { requests, bytes, waited_micros: waited_us })
+}
+
+fn link(peer: &str, volume: &PeerVolumeStatus) -> LinkView {
+    build!(LinkView {
+        peer: peer.to_owned(),
+        state: volume.replication.to_string(),
+        out_of_sync: volume.out_of_sync_kib << 10,
+        is_paused: volume.resync_suspended.user,
+        progress: volume.sync.as_ref().map(progress),
+    })
+}
+
+fn progress(sync: &SyncStatus) -> SyncProgress {
+    build!(SyncProgress {
+        total: sync.total_kib << 10,
+        left: sync.left_kib << 10,
+        bytes_per_second: sync.rate_kib_per_s << 10,
+        seconds_left: sync.seconds_left,
+    })
+}

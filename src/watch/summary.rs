@@ -1,0 +1,222 @@
+//! Builds the summary of the cluster, in which all kinds of volume have the same states.
+//!
+//! The log describes the volumes that the cluster manages, so all members show them alike. The local report describes the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::view::NodeView;
+use super::{Report, ResourceReport, TimelineEntry, storage_view};
+use crate::api::build;
+use crate::api::view::{
+    CauseView, ConsequenceView, CopyState, EventView, HealthStatus, NodeSummary, ServiceSummary, SummaryView,
+    VolumeState, VolumeSummary,
+};
+use crate::cluster::catalog;
+use crate::cluster::report::health::{Cause, Consequence};
+use crate::cluster::report::overview::{MemberLine, Overview};
+use crate::cluster::state::ClusterState;
+use crate::cluster::state::storage::{StorageCondition, StorageProblem, StorageReport};
+use crate::model::state::{ConnectionState, DiskState, Role};
+
+/// `state` is `None` while no manager runs.
+pub(crate) fn of(view: &NodeView, state: Option<&ClusterState>) -> SummaryView {
+    let (report, cluster) = (&view.report, view.report.cluster.as_ref());
+    let mut names: BTreeSet<&String> = report.resources.iter().map(|it| &it.status.name).collect();
+    names.extend(report.down.iter().chain(&report.silent));
+    names.extend(cluster.into_iter().flat_map(|it| &it.volumes).map(|it| &it.resource));
+    names.extend(state.into_iter().flat_map(|it| it.catalog().volumes.keys()));
+    let failed: BTreeSet<&String> = cluster.into_iter().flat_map(|it| &it.failures).map(|it| &it.service).collect();
+    let status = match (report.has_quorum(), view.causes.is_empty()) {
+        (false, _) => HealthStatus::NoQuorum,
+        (true, false) => HealthStatus::Degraded,
+        (true, true) => HealthStatus::Ok,
+    };
+    build!(SummaryView {
+        cluster: cluster.map(|it| it.cluster.clone()),
+        node: report.node.clone(),
+        status,
+        causes: view.causes.iter().cloned().map(cause).collect(),
+        nodes: cluster.into_iter().flat_map(|it| it.members.iter().map(move |member| node(it, member))).collect(),
+        volumes: names.into_iter().filter_map(|name| volume(report, state, name)).collect(),
+        services: cluster.map(services).unwrap_or_default(),
+        failed_services: failed.into_iter().cloned().collect(),
+        events: report.timeline.iter().cloned().map(event).collect(),
+    })
+}
+
+fn cause(Cause { subjects, fact, rule, command, consequences, .. }: Cause) -> CauseView {
+    let consequence = |Consequence { subjects, fact, .. }| build!(ConsequenceView { subjects, fact });
+    build!(CauseView {
+        subjects,
+        fact,
+        rule,
+        command,
+        consequences: consequences.into_iter().map(consequence).collect()
+    })
+}
+
+fn event(TimelineEntry { number, cause, at_s, sentence }: TimelineEntry) -> EventView {
+    build!(EventView { number, cause, at: at_s, message: sentence })
+}
+
+fn node(cluster: &Overview, member: &MemberLine) -> NodeSummary {
+    let state = match cluster.nodes.iter().find(|node| node.name == member.name) {
+        _ if !member.is_heard => "unreachable",
+        Some(node) => node.state.as_str(),
+        None => "online",
+    };
+    build!(NodeSummary {
+        name: member.name.clone(),
+        state: state.to_owned(),
+        is_arbiter: member.is_arbiter,
+        is_leader: cluster.has_quorum && cluster.leader.as_ref() == Some(&member.name),
+        failed_addresses: member.paths.iter().filter(|it| !it.is_up).map(|it| it.address.clone()).collect(),
+    })
+}
+
+fn services(cluster: &Overview) -> Vec<ServiceSummary> {
+    let mut rows: Vec<ServiceSummary> = Vec::new();
+    for line in cluster.services.iter().filter(|it| cluster.volumes.iter().all(|volume| volume.resource != it.service))
+    {
+        let (name, state, nodes) = (line.service.clone(), line.role.to_lowercase(), line.nodes.clone());
+        match rows.iter_mut().find(|row| row.name == name && row.state == state) {
+            Some(row) => row.nodes.extend(nodes),
+            None => rows.push(build!(ServiceSummary { name, state, nodes, reason: line.reason.clone() })),
+        }
+    }
+    rows
+}
+
+/// Whether the cluster's log describes the volume.
+pub(crate) fn is_managed(state: &ClusterState, name: &str) -> bool {
+    state.catalog().volumes.contains_key(name) || state.grants.records().any(|(resource, _)| resource == name)
+}
+
+/// The entry of one volume. `None` if neither the cluster nor this node has it.
+pub(crate) fn volume(report: &Report, state: Option<&ClusterState>, name: &str) -> Option<VolumeSummary> {
+    let local = report.resources.iter().find(|it| it.status.name == name);
+    let without_status =
+        |state, copy| build!(VolumeSummary { state, copies: BTreeMap::from([(report.node.clone(), copy)]) });
+    let mut row = match (state.filter(|state| is_managed(state, name)), local) {
+        (Some(state), _) => managed_volume(state, name, report.has_quorum()),
+        (None, Some(resource)) => local_volume(&report.node, resource),
+        _ if report.down.iter().any(|it| it == name) => without_status(VolumeState::Stopped, CopyState::Stopped),
+        _ if report.silent.iter().any(|it| it == name) => without_status(VolumeState::Unknown, CopyState::Unknown),
+        _ => return None,
+    };
+    row.name = name.to_owned();
+    row.size = row.size.or(local.map(|it| it.status.volumes.iter().map(|volume| volume.size_sectors * 512).sum()));
+    if row.state == VolumeState::Ready && row.primary.is_none() {
+        row.state = VolumeState::Stopped;
+    } else if row.state == VolumeState::Ready && !row.copies.values().all(|copy| copy.is_healthy()) {
+        row.state = VolumeState::Degraded;
+    }
+    Some(row)
+}
+
+fn managed_volume(state: &ClusterState, name: &str, has_quorum: bool) -> VolumeSummary {
+    let primary = catalog::holder(state, name).filter(|node| catalog::is_online(state, node));
+    let mut row = build!(VolumeSummary { state: VolumeState::Ready, primary: primary.map(str::to_owned) });
+    let condition = |node: &str| StorageReport::stored(&state.status, node, name).map(|report| report.condition);
+    let mut hosts = BTreeSet::new();
+    if let Some(volume) = state.catalog().volumes.get(name) {
+        let view = storage_view::volume_view(state, name, volume);
+        (row.is_in_catalog, row.size, row.state, row.labels) = (true, Some(view.size), view.state, view.labels);
+        hosts.extend(view.copies.into_iter().chain(view.diskless_hosts).map(|copy| copy.node));
+    } else if let Some(set) = catalog::copy_set(state, name) {
+        hosts.extend(set.hosts.keys().cloned());
+    } else {
+        for node in state.members.keys() {
+            let running = condition(node).filter(|it| it.is_up);
+            hosts.extend((running.is_some() || catalog::is_in_sync(state, name, node)).then(|| node.clone()));
+            hosts.extend(running.and_then(|it| it.peer));
+        }
+    }
+    for node in hosts {
+        let copy = match condition(&node) {
+            _ if !has_quorum || !state.members.contains_key(&node) => CopyState::Unknown,
+            _ if !catalog::is_online(state, &node) => CopyState::Offline,
+            Some(reported) => with_problems(recorded_state(state, name, &node), &reported, primary),
+            None => CopyState::Stopped,
+        };
+        row.copies.insert(node, copy);
+    }
+    if !has_quorum {
+        (row.state, row.primary) = (VolumeState::Unknown, None);
+    }
+    row
+}
+
+/// The state of a copy by the grants alone.
+fn recorded_state(state: &ClusterState, name: &str, node: &str) -> CopyState {
+    match catalog::copy_set(state, name).and_then(|set| set.hosts.get(node)) {
+        Some(host) if host.is_diskless => CopyState::Diskless,
+        Some(host) if Some(host.site) != catalog::serving_site(state, name) => CopyState::Asynchronous,
+        _ if catalog::is_in_sync(state, name, node) => CopyState::InSync,
+        _ => CopyState::Outdated,
+    }
+}
+
+/// Corrects the recorded state by the host's own report. The copy of an idle volume can fail and stay in the in-sync set.
+fn with_problems(recorded: CopyState, condition: &StorageCondition, primary: Option<&str>) -> CopyState {
+    let state_of = |problem: &StorageProblem| match problem {
+        StorageProblem::SplitBrain => Some((0, CopyState::SplitBrain)),
+        StorageProblem::NoDisk { .. } => Some((1, CopyState::NoDisk)),
+        StorageProblem::Resync { .. } => Some((2, CopyState::Resyncing)),
+        // Only the link to the Primary brings writes.
+        StorageProblem::Disconnected if condition.peer.as_deref() == primary => Some((3, CopyState::Disconnected)),
+        StorageProblem::NotUpToDate { .. } => Some((4, CopyState::Outdated)),
+        _ => None,
+    };
+    let worst = condition.problems.iter().filter_map(state_of).min_by_key(|(rank, _)| *rank);
+    if condition.is_up { worst.map_or(recorded, |(_, state)| state) } else { CopyState::Stopped }
+}
+
+fn local_volume(node: &str, resource: &ResourceReport) -> VolumeSummary {
+    let (status, is_resyncing) = (&resource.status, resource.links().any(|link| link.sync.is_some()));
+    let of_disk = |disk: DiskState| match disk {
+        _ if resource.is_split_brain() => CopyState::SplitBrain,
+        DiskState::UpToDate => CopyState::InSync,
+        DiskState::Diskless | DiskState::Failed => CopyState::NoDisk,
+        DiskState::Inconsistent if is_resyncing => CopyState::Resyncing,
+        DiskState::Unknown => CopyState::Disconnected,
+        _ => CopyState::Outdated,
+    };
+    let is_client = status.volumes.iter().all(|volume| volume.client);
+    let own = if is_client { CopyState::Diskless } else { of_disk(resource.disk()) };
+    let mut copies = BTreeMap::from([(node.to_owned(), own)]);
+    for peer in &status.peers {
+        let connected = peer.volumes.iter().filter(|link| link.replication >= ConnectionState::Connected);
+        copies.insert(peer.name.clone(), of_disk(connected.map(|it| it.peer_disk).min().unwrap_or(DiskState::Unknown)));
+    }
+    let primary_peer = status.peers.iter().find(|peer| peer.role == Role::Primary).map(|peer| peer.name.clone());
+    let primary = if status.role == Role::Primary { Some(node.to_owned()) } else { primary_peer };
+    // A peer that is not connected may be serving.
+    let is_known = primary.is_some() || status.peers.iter().all(|peer| peer.role != Role::Unknown);
+    build!(VolumeSummary { state: if is_known { VolumeState::Ready } else { VolumeState::Unknown }, primary, copies })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn worst_reported_problem_overrides_the_in_sync_set() {
+        let state = |problems: &[StorageProblem], primary| {
+            with_problems(CopyState::InSync, &StorageCondition::up(Some("a".into()), problems.to_vec()), Some(primary))
+        };
+        let problems = [StorageProblem::Disconnected, StorageProblem::NoDisk { volume: 0, reason: None }];
+        assert_eq!(state(&problems, "a"), CopyState::NoDisk);
+        assert_eq!(state(&problems[..1], "a"), CopyState::Disconnected);
+        assert_eq!(state(&problems[..1], "b"), CopyState::InSync);
+        assert_eq!(with_problems(CopyState::InSync, &StorageCondition::default(), None), CopyState::Stopped);
+    }
+
+    #[test]
+    fn resources_that_are_down_or_hung_are_listed_without_a_cluster() {
+        let report = Report { down: vec!["a".into()], silent: vec!["b".into()], ..Report::default() };
+        let states = Vec::from_iter(of(&NodeView::of_released(&report), None).volumes.iter().map(|it| it.state));
+        assert_eq!(states, [VolumeState::Stopped, VolumeState::Unknown]);
+        assert_eq!(volume(&report, None, "c"), None);
+    }
+}
