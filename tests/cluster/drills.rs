@@ -70,7 +70,7 @@ fn row<'a>(report: &'a Value, fault: &str) -> (&'a str, &'a str) {
 
 #[test]
 fn the_cluster_of_the_demonstration_passes_its_drill() {
-    let (exit, text, report) = Demo::new().run(&["--patience", LONG]);
+    let (exit, text, report) = Demo::new().run(&["--recovery-timeout", LONG]);
     assert_eq!(exit, Some(0), "{text}");
     assert!(text.contains("data@before-drill"), "{text}");
     let rows = report["findings"].as_array().expect("a list");
@@ -81,7 +81,7 @@ fn the_cluster_of_the_demonstration_passes_its_drill() {
 
 #[test]
 fn an_address_whose_agent_does_nothing_is_found() {
-    let args = ["--flaw", "address", "--only", "moved away,arbiter", "--patience", SHORT];
+    let args = ["--flaw", "address", "--only", "moved away,arbiter", "--recovery-timeout", SHORT];
     let (exit, text, report) = Demo::new().run(&args);
     assert_eq!(exit, Some(10), "{text}");
     let (verdict, observation) = row(&report, "the volume is moved away");
@@ -91,7 +91,7 @@ fn an_address_whose_agent_does_nothing_is_found() {
 
 #[test]
 fn a_fencing_device_that_lies_is_found() {
-    let (exit, text, report) = Demo::new().run(&["--flaw", "fence", "--only", "fenced", "--patience", SHORT]);
+    let (exit, text, report) = Demo::new().run(&["--flaw", "fence", "--only", "fenced", "--recovery-timeout", SHORT]);
     assert_eq!(exit, Some(10), "{text}");
     let (verdict, observation) = row(&report, "fenced");
     assert!(verdict == "failed" && observation.contains("is reported as fenced but is alive"), "{text}");
@@ -129,7 +129,8 @@ fn a_cluster_is_drilled_from_its_arbiter_and_is_as_before_afterwards() {
     assert!(status.success());
     fs::set_permissions(&injector, fs::Permissions::from_mode(0o755)).expect("the file is ours");
     let injector = injector.to_string_lossy();
-    let more = ["--hands", &injector, "--only", "moved away,cable", "--patience", LONG, "--confirm", "lab"];
+    let more =
+        ["--fault-injector", &injector, "--only", "moved away,cable", "--recovery-timeout", LONG, "--confirm", "lab"];
     let result = lab.nodes[ARBITER].shimai(&[&drill[..], &more].concat());
     assert_eq!(result.exit, Some(0), "{result:?}");
     assert!(result.out.contains("2 passed, 0 failed, 0 skipped"), "{result:?}");

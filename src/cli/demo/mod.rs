@@ -43,7 +43,7 @@ pub(super) fn demo(options: &Demo) -> anyhow::Result<u8> {
         return cluster::demo(&options.manner, options.flaw);
     }
     if !options.manner.is_default() {
-        bail!("--only, --patience and --report need --cluster");
+        bail!("--only, --recovery-timeout and --report need --cluster");
     }
     let mut timeline = DemoLog::begin("shimai demo: two nodes, one replicated volume");
     let mut pair = DemoPair::new(options.keep)?;

@@ -36,7 +36,7 @@ pub(super) struct NoInjector;
 
 impl FaultInjector for NoInjector {
     fn unsupported_reason(&self, _: Fault) -> Option<String> {
-        Some("no shimai command causes this fault; see --hands".into())
+        Some("no shimai command causes this fault; see --fault-injector".into())
     }
 
     fn inject(&mut self, fault: Fault, _: &str, _: &str) -> anyhow::Result<()> {
@@ -48,7 +48,7 @@ impl FaultInjector for NoInjector {
     }
 }
 
-/// A fault injector that runs the operator's program (`--hands`).
+/// A fault injector that runs the operator's program (`--fault-injector`).
 pub(super) struct ProgramInjector {
     path: PathBuf,
     supported: Vec<Fault>,

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::clients::ClientSpec;
 
-/// The default of `--patience` in seconds, enough for a cluster on ordinary machines.
+/// The default of `--recovery-timeout` in seconds, enough for a cluster on ordinary machines.
 const TIMEOUT_DEFAULT_SECONDS: u64 = 60;
 
 /// Options that the drill and the cluster demo share.
@@ -16,7 +16,8 @@ pub struct SharedOptions {
     #[arg(long, value_name = "WORDS", value_delimiter = ',')]
     pub only: Vec<String>,
     /// Time limit for the cluster to react to a failure, and to recover afterwards
-    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_DEFAULT_SECONDS, value_parser = clap::value_parser!(u64).range(5..=3600))]
+    #[arg(long = "recovery-timeout", alias = "patience", value_name = "SECONDS")]
+    #[arg(default_value_t = TIMEOUT_DEFAULT_SECONDS, value_parser = clap::value_parser!(u64).range(5..=3600))]
     pub patience: u64,
     /// Write the report to this file: NAME.json, NAME.xml for JUnit, or text; can be repeated
     #[arg(long, value_name = "FILE")]
@@ -42,7 +43,7 @@ pub struct Drill {
     #[arg(long, value_name = "CLUSTER")]
     pub confirm: Option<String>,
     /// Fault injector: a program that cuts power, breaks links and kills processes
-    #[arg(long, value_name = "PROGRAM")]
+    #[arg(long = "fault-injector", alias = "hands", value_name = "PROGRAM")]
     pub hands: Option<PathBuf>,
     /// Overwrite the start of the volume and check every acknowledged write; this destroys its data
     #[arg(long)]
@@ -60,7 +61,7 @@ pub(in crate::cli) const DRILL_HELP: &str = "\
 Inject failures and check that clients are still served
 
 The drill inspects the cluster and runs a scenario for each possible failure. Moves and standby use ordinary commands. \
-With --hands, it also cuts power, breaks links and kills processes. Test clients use the cluster meanwhile and measure \
+With --fault-injector, it also cuts power, breaks links and kills processes. Test clients use the cluster meanwhile and measure \
 each outage. After a scenario, the drill undoes the failure and waits until the cluster has recovered.
 
 A drill interrupts the service several times, so it only prints its plan unless you pass the cluster's name to \

@@ -18,7 +18,7 @@ pub enum MembershipCommand {
         name: String,
         /// The addresses at which other members reach this node, as typed. Empty for the default.
         addresses: Vec<String>,
-        /// Whether to use short failure-detection timeouts (`--tight`).
+        /// Whether to use short failure-detection timeouts (`--short-timeouts`).
         is_tight: bool,
     },
     /// `cluster token`: create a token that lets one node join.
@@ -82,7 +82,7 @@ fn optional_argument(cursor: &mut ArgumentCursor<'_>, what: &'static str) -> Res
 }
 
 pub(super) fn init(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
-    let (is_tight, addresses) = (cursor.flag("--tight"), addresses(cursor)?);
+    let (is_tight, addresses) = (cursor.flag("--short-timeouts") | cursor.flag("--tight"), addresses(cursor)?);
     let name = cursor.next("the cluster's name")?.text.to_owned();
     admin_outcome(MembershipCommand::Found { name, addresses, is_tight })
 }

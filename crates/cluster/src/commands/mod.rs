@@ -61,7 +61,7 @@ pub use listing::{NODE_LIST, node_list};
 pub use membership::{MembershipCommand, voting_change};
 pub use render::{mask_secret_arguments, render, without_secrets};
 pub use safety::review;
-pub use table::{COMMANDS, CommandSpec, explain, help, is_dry_run, is_unforced_move, manual};
+pub use table::{COMMANDS, CommandSpec, explain, help, is_dry_run, is_unforced_move, manual, matching_commands};
 pub use text::{LineError, LineErrorKind};
 pub use wait::{WaitCondition, is_wait_option};
 

@@ -25,6 +25,23 @@ pub struct CommandSpec {
     pub(super) handler: fn(&mut Draft, &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError>,
 }
 
+/// The part of a grammar that is the earlier name of an option. It is accepted, and not shown.
+const HIDDEN_ALIAS: &str = "|--tight";
+
+impl CommandSpec {
+    /// The command's name and the syntax of its arguments.
+    #[must_use]
+    pub fn usage(&self) -> String {
+        format!("{} {}", self.path, self.grammar.replace(HIDDEN_ALIAS, ""))
+    }
+
+    /// The description, including the options that several commands share.
+    #[must_use]
+    pub fn description(&self) -> String {
+        [self.sentence, super::wait::help(self), conditional::help(self)].concat()
+    }
+}
+
 macro_rules! commands {
     ($($path:literal $grammar:literal $handler:expr, $description:literal $example:literal;)*) => {
         &[$(CommandSpec { path: $path, grammar: $grammar, sentence: $description, example: $example, handler: $handler }),*]
@@ -45,8 +62,8 @@ pub const COMMANDS: &[CommandSpec] = commands! {
     "help" "[WORD]... [--page]" property::help,
         "Explains commands, or prints the reference page." "resource move";
 
-    "cluster init" "NAME [--address IP[:PORT]]... [--tight]" membership::init,
-        "Creates a cluster with this node as its first member. Other members reach it at these addresses; by default, at the address of its replicated volumes. With --tight, a failover starts after half a second; use it only on machines and networks without delays." "lab --address 10.0.0.1";
+    "cluster init" "NAME [--address IP[:PORT]]... [--short-timeouts|--tight]" membership::init,
+        "Creates a cluster with this node as its first member. Other members reach it at these addresses; by default, at the address of its replicated volumes. With --short-timeouts, a failover starts after half a second; use it only on machines and networks without delays." "lab --address 10.0.0.1";
     "cluster token" "[NODE]" membership::token,
         "Prints a token that lets one node join within ten minutes. With NODE, only that node can use it, and it can replace a member that has lost its disk." "";
     "cluster join" "[--arbiter] [--address IP[:PORT]]..." membership::join,
@@ -462,7 +479,7 @@ fn unknown_command_error(arguments: &[String]) -> CommandError {
 /// Runs one command against the draft.
 pub(super) fn run_command(draft: &mut Draft, arguments: &[String]) -> Result<HandlerOutcome, CommandError> {
     let (spec, count) = find_command(arguments)?;
-    let mut cursor = ArgumentCursor::new(arguments, count, format!("{} {}", spec.path, spec.grammar));
+    let mut cursor = ArgumentCursor::new(arguments, count, spec.usage());
     if MOVE_COMMANDS.contains(&spec.path) {
         // The manager acts on it; see `is_unforced_move`.
         cursor.flag("--force");
@@ -498,13 +515,21 @@ pub fn help(arguments: &[String]) -> String {
 /// # Errors
 /// If no command begins with `arguments`.
 pub fn explain(arguments: &[String]) -> Result<String, CommandError> {
+    let specs = matching_commands(arguments)?;
+    let [spec] = specs[..] else { return Ok(overview(specs)) };
+    let (usage, description, CommandSpec { path, example, .. }) = (spec.usage(), spec.description(), spec);
+    Ok(format!("shimai {usage}\n\n{description}\n\nFor example: shimai {path} {example}\n").replace(" \n", "\n"))
+}
+
+/// The command that `arguments` begins with, or all commands of the group that it names.
+///
+/// # Errors
+/// If no command begins with `arguments`.
+pub fn matching_commands(arguments: &[String]) -> Result<Vec<&'static CommandSpec>, CommandError> {
     if let Ok((spec, count)) = find_command(arguments)
         && (count > 1 || spec.path == arguments[..count].join(" "))
     {
-        let CommandSpec { path, grammar: syntax, sentence: description, example, .. } = spec;
-        let description = [*description, super::wait::help(spec), conditional::help(spec)].concat();
-        let text = format!("shimai {path} {syntax}\n\n{description}\n\nFor example: shimai {path} {example}\n");
-        return Ok(text.replace(" \n", "\n"));
+        return Ok(vec![spec]);
     }
     // A one-word alias also stands for its command's group.
     let group = ALIASES.iter().find(|(alias, _)| [*alias] == *arguments).and_then(|(_, path)| path.split(' ').next());
@@ -513,7 +538,7 @@ pub fn explain(arguments: &[String]) -> Result<String, CommandError> {
         None => matches_prefix(spec.path, arguments),
     };
     let chosen: Vec<&CommandSpec> = COMMANDS.iter().filter(begins).collect();
-    if chosen.is_empty() { Err(unknown_command_error(arguments)) } else { Ok(overview(chosen)) }
+    if chosen.is_empty() { Err(unknown_command_error(arguments)) } else { Ok(chosen) }
 }
 
 fn overview(specs: Vec<&CommandSpec>) -> String {
@@ -541,7 +566,8 @@ pub fn manual() -> String {
             let _ = write!(text, "\n## {first}\n\n");
             group = first;
         }
-        let CommandSpec { path, grammar: syntax, sentence: description, example, .. } = spec;
+        let CommandSpec { path, sentence: description, example, .. } = spec;
+        let syntax = spec.grammar.replace(HIDDEN_ALIAS, "");
         let _ = write!(text, "`{}`  \n{description}", format!("{path} {syntax}").trim_end());
         text.extend([super::wait::help(spec), conditional::help(spec)]);
         if !example.is_empty() {

@@ -37,7 +37,7 @@ impl JoinToken {
         crate::identity::Identity::read(dir).is_ok_and(|identity| identity.cluster() == self.authority)
     }
 
-    /// Whether the cluster uses the short timeouts of `--tight`.
+    /// Whether the cluster uses the short timeouts of `--short-timeouts`.
     #[must_use]
     pub fn is_tight(&self) -> bool {
         self.is_tight
