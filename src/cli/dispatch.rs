@@ -5,11 +5,13 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Parser;
+use clap::error::ErrorKind;
 
 use super::arguments::{Arguments, Command};
 use super::backup::{self, BackupCommand};
 use super::client::ClientError;
 use super::groups::Group;
+use super::usage::{self, Typed};
 use super::{
     administer, bench, config_file, configuration, confirmation, demo, device, drill, help, help_layout, import, json,
     language, lint, map, metadata, monitoring, simulate, status_watch, target_forms, timeline,
@@ -32,21 +34,32 @@ pub fn parse_arguments<A: Parser>(command_line: impl IntoIterator<Item = OsStrin
 /// As [`parse_arguments`], with the exit code as a number.
 pub(super) fn try_parse_arguments<A: Parser>(command_line: impl IntoIterator<Item = OsString>) -> Result<A, u8> {
     let command_line: Vec<OsString> = command_line.into_iter().collect();
-    A::try_parse_from(&command_line).map_err(|error| {
-        // Translate the help only when it may be printed.
-        let command = help_layout::with_help(language::output_language(), A::command());
-        let error = command.try_get_matches_from(&command_line).err().unwrap_or(error);
-        // The output may be closed; the exit code still reports the result.
-        let _ = error.print();
-        if error.use_stderr() && command_line.iter().any(|word| word == json::OPTION) {
-            json::print_error(
-                crate::api::ErrorKind::Invalid,
-                error.to_string().split("\n\n").next().unwrap_or_default(),
-                EXIT_USAGE,
-            );
+    let parsed = A::try_parse_from(&command_line).and_then(|arguments| {
+        if command_line.iter().any(|word| word.to_string_lossy().starts_with("--node")) {
+            Typed::of(&A::command(), &command_line).check_node_option()?;
         }
-        usage_exit(&error)
-    })
+        Ok(arguments)
+    });
+    parsed.map_err(|error| print_help_or_error(A::command(), &command_line, error))
+}
+
+fn print_help_or_error(program: clap::Command, command_line: &[OsString], error: clap::Error) -> u8 {
+    // Translate the help only when it may be printed.
+    let mut program = help_layout::with_help(language::output_language(), program);
+    let error = program.try_get_matches_from_mut(command_line).err().unwrap_or(error);
+    let typed = Typed::of(&program, command_line);
+    // The output may be closed; the exit code still reports the result.
+    match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            let _ = error.print();
+        }
+        ErrorKind::MissingSubcommand => remark!("{}", typed.command.clone().render_help().to_string().trim_end()),
+        _ => remark!("{}", typed.explain(&error)),
+    }
+    if error.use_stderr() && command_line.iter().any(|word| word == json::OPTION) {
+        json::print_error(crate::api::ErrorKind::Invalid, usage::message(&error), EXIT_USAGE);
+    }
+    usage_exit(&error)
 }
 
 fn usage_exit(error: &clap::Error) -> u8 {
@@ -147,6 +160,10 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
         if matches!(&arguments.command, Command::Status(status) if status.watch) {
             return status_watch::watch(arguments, &request);
         }
+        if let Some(summary) = super::status_summary::fetch(arguments, common.deadline(false))? {
+            emit!("{summary}");
+            return Ok(0);
+        }
         if let Err(exit) = super::stop_warning::confirm(common, &request) {
             return Ok(exit);
         }
@@ -158,6 +175,7 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
             std::io::stdin().read_line(&mut token).context("cannot read the token from standard input")?;
             request.options.words.insert(2, token.trim().to_owned());
         }
+        super::interrupt::explain_if_waiting(&request);
         let result = administer::run_admin_command(arguments, request);
         let is_alone = match &result {
             Ok(exit) => exit.is_none(),

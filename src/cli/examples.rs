@@ -8,6 +8,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("shimai status", "Show the cluster and all volumes"),
     ("shimai status data --watch", "Follow one resource as it changes"),
     ("shimai why data", "Find out why a resource is unhealthy, and how to fix it"),
+    ("shimai wait --timeout 600", "Wait up to ten minutes for a healthy cluster, as after restarting a node"),
+    ("shimai wait data", "Wait until one volume and its services run without a warning"),
     ("shimai create-md data", "Prepare the disk of a new resource; run this on both nodes"),
     ("shimai up data", "Start one resource; run this on both nodes"),
     ("shimai up all", "Start every resource that is configured for this node"),

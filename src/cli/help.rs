@@ -1,34 +1,38 @@
 //! `shimai help`, and `--help` for cluster manager commands. Neither needs a daemon.
 //!
-//! The help for manager commands comes from their grammar table in `cluster::commands`.
+//! The help for manager commands comes from their grammar table in `cluster::commands`. clap lays it out like the rest.
 
 use std::io::Write;
 
-use clap::CommandFactory;
+use clap::{Command, CommandFactory};
 
 use super::arguments::Arguments;
-use super::help_layout::with_help;
+use super::help_layout::{HEADER, WIDTH_MAX, heading, topic, with_help};
 use super::language::{output_language, translated};
-use crate::cluster::commands;
+use crate::cluster::commands::{self, CommandSpec};
 
 /// Exit code: there is no such command.
 const EXIT_USAGE: u8 = 1;
 
 /// Runs `help`. `arguments` holds the arguments after it.
 pub(super) fn help(arguments: &[String]) -> u8 {
-    let mut program = with_help(output_language(), Arguments::command());
+    let language = output_language();
+    let mut program = with_help(language, Arguments::command());
     program.build();
-    let Some(first) = arguments.first() else { return print_text(&program.render_long_help().to_string()) };
+    let Some(first) = arguments.first() else { return print_help(program) };
     if first == "--page" {
-        return print_text(&commands::manual());
+        // The reader may have closed the pipe.
+        let _ = std::io::stdout().write_all(commands::manual().as_bytes());
+        return 0;
     }
-    match program.find_subcommand_mut(first) {
+    match program.find_subcommand(first) {
         // Commands without clap's help flag belong to the cluster manager.
         Some(command) if !command.is_disable_help_flag_set() => {
             let inner = arguments.get(1).and_then(|name| command.find_subcommand(name));
-            print_text(&inner.unwrap_or(command).clone().render_long_help().to_string())
+            let _ = inner.unwrap_or(command).clone().print_long_help();
+            0
         }
-        _ => print_manager_help(arguments),
+        _ => topic(language, Arguments::command(), first).map_or_else(|| print_manager_help(arguments), print_help),
     }
 }
 
@@ -47,8 +51,9 @@ pub(super) fn requested_command(arguments: &[String]) -> Option<Vec<String>> {
 
 /// Prints the help for a cluster manager command, or for all commands with this prefix.
 pub(super) fn print_manager_help(arguments: &[String]) -> u8 {
-    match commands::explain(arguments) {
-        Ok(text) => print_text(&translated(&text)),
+    match commands::matching_commands(arguments).as_deref() {
+        Ok([spec]) => print_help(command_help(spec)),
+        Ok(specs) => print_help(group_help(specs)),
         Err(error) => {
             remark!("shimai: {error}\nnext: shimai help");
             EXIT_USAGE
@@ -56,9 +61,34 @@ pub(super) fn print_manager_help(arguments: &[String]) -> u8 {
     }
 }
 
-fn print_text(text: &str) -> u8 {
+fn command_help(spec: &CommandSpec) -> Command {
+    let example = format!("  shimai {} {}", spec.path, spec.example);
+    Command::new(spec.path)
+        .about(translated(&spec.description()))
+        .override_usage(format!("shimai {}", spec.usage().trim_end()))
+        .help_template([HEADER, &heading("Examples"), example.trim_end()].concat())
+}
+
+/// Lists commands that begin with the same word, each with the first sentence of its description.
+fn group_help(specs: &[&CommandSpec]) -> Command {
+    let group = specs.first().and_then(|spec| spec.path.split(' ').next()).unwrap_or_default();
+    let about = Arguments::command().find_subcommand(group).and_then(Command::get_about).map(ToString::to_string);
+    let entries = specs.iter().map(|spec| {
+        let description = translated(spec.sentence);
+        let summary = description.split(". ").flat_map(|it| it.split(['\n', '。'])).next().unwrap_or_default();
+        let name = spec.path.split_once(' ').map_or(spec.path, |(_, rest)| rest);
+        Command::new(name).about(summary.trim_end_matches('.').to_owned())
+    });
+    Command::new(group)
+        .about(translated(&about.unwrap_or_default()))
+        .override_usage(format!("shimai {group} <COMMAND>"))
+        .disable_help_subcommand(true)
+        .subcommands(entries)
+}
+
+fn print_help(command: Command) -> u8 {
     // The reader may have closed the pipe.
-    let _ = std::io::stdout().write_all(text.as_bytes());
+    let _ = command.max_term_width(WIDTH_MAX).print_help();
     0
 }
 

@@ -3,44 +3,40 @@
 //! clap can only list subcommands under one heading, so the groups become part of the help template.
 
 use clap::Command;
+use clap::builder::Styles;
 
 use super::examples;
 use super::language::{translate, translate_help};
 use crate::cluster::report::timeline::Language;
 
-/// Each heading with its commands, the most common first.
-const GROUPS: &[(&str, &[&str])] = &[
+/// The commands of the default help, which fits one screen.
+const EVERYDAY: &[&str] = &[
+    "status", "why", "wait", "volume", "snapshot", "backup", "restore", "schedule", "pool", "cluster", "node",
+    "resource", "timeline", "demo",
+];
+
+/// The arguments of `help` that list more commands.
+const ALL: &str = "all";
+const DRBD: &str = "drbd";
+const PCS: &str = "pcs";
+
+/// Each group's topic, heading and commands, the most common first. The topic `all` lists every group.
+const GROUPS: &[(&str, &str, &[&str])] = &[
+    (ALL, "Getting started", &["status", "why", "wait", "demo", "import", "help"]),
+    (ALL, "Volumes on a cluster", &["volume", "snapshot", "pool", "schedule", "operation"]),
     (
-        "Getting started",
-        &["status", "why", "create-md", "up", "primary", "secondary", "down", "demo", "import", "help"],
-    ),
-    ("Volumes on a cluster", &["volume", "snapshot", "pool", "schedule", "operation", "run-as-root"]),
-    (
-        "Volume commands",
-        &[
-            "adjust",
-            "resize",
-            "verify",
-            "differences",
-            "repair",
-            "split-brain",
-            "connect",
-            "disconnect",
-            "attach",
-            "detach",
-            "invalidate",
-            "invalidate-remote",
-            "wait-connect",
-            "wait-sync",
-            "pause-sync",
-            "resume-sync",
-            "sample-config",
-            "shutdown",
-            "replace-daemon",
-            "wait-resume",
-        ],
+        ALL,
+        "Backups and block devices",
+        &["backup", "restore", "checkpoint", "map", "attach-device", "detach-device", "check-device"],
     ),
     (
+        ALL,
+        "Diagnosis and monitoring",
+        &["top", "timeline", "lint", "check", "simulate", "drill", "bench", "runbook", "snmp"],
+    ),
+    (ALL, "Daemon commands", &["run-as-root", "shutdown", "replace-daemon", "wait-resume"]),
+    (
+        PCS,
         "Cluster commands",
         &[
             "cluster",
@@ -58,14 +54,32 @@ const GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "Backups and block devices",
-        &["backup", "restore", "checkpoint", "map", "attach-device", "detach-device", "check-device"],
+        DRBD,
+        "Resources in .res files",
+        &["create-md", "up", "primary", "secondary", "down", "adjust", "resize", "sample-config"],
     ),
     (
-        "Diagnosis and monitoring",
-        &["top", "timeline", "lint", "check", "simulate", "drill", "bench", "runbook", "snmp"],
+        DRBD,
+        "Replication commands",
+        &[
+            "verify",
+            "differences",
+            "repair",
+            "split-brain",
+            "connect",
+            "disconnect",
+            "attach",
+            "detach",
+            "invalidate",
+            "invalidate-remote",
+            "wait-connect",
+            "wait-sync",
+            "pause-sync",
+            "resume-sync",
+        ],
     ),
     (
+        DRBD,
         "DRBD compatibility",
         &[
             "role",
@@ -86,6 +100,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        DRBD,
         "Metadata commands",
         &["dump-md", "restore-md", "wipe-md", "apply-al", "check-resize", "show-gi", "get-gi", "set-gi"],
     ),
@@ -96,26 +111,36 @@ const OTHER_HEADING: &str = "Other commands";
 
 const FOOTER: &str = "Run `shimai help COMMAND` for the options of a command, and examples.";
 
-/// Returns the program with its help translated and, for `shimai`, grouped and illustrated.
+const TOPICS_FOOTER: &str = "See also `shimai help drbd`, `shimai help pcs` and `shimai help all`.";
+
+/// The start of a help template.
+pub(super) const HEADER: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n";
+
+/// The width at which the help is wrapped on a wide terminal.
+pub(super) const WIDTH_MAX: usize = 100;
+
+/// A heading in clap's style.
+pub(super) fn heading(text: &str) -> String {
+    let style = *Styles::default().get_header();
+    format!("{style}{text}:{style:#}\n")
+}
+
+/// Returns the program with its help translated and, for `shimai`, shortened and illustrated.
 pub(super) fn with_help(language: Language, program: Command) -> Command {
     let program = translate_help(language, program);
     if program.get_name() != "shimai" {
         return program;
     }
-    let style = *program.get_styles().get_header();
-    let heading = |text: &str| format!("{style}{text}:{style:#}\n");
-    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n\n");
-    for (title, group) in groups(language, &program) {
-        let list = group.max_term_width(100).help_template("{subcommands}").render_help();
-        template += &[&heading(&title), list.ansi().to_string().trim_end(), "\n\n"].concat();
-    }
-    template += &[&heading("Options"), "{options}{after-help}"].concat();
+    let everyday = section("Commands", list(EVERYDAY.iter().filter_map(|name| program.find_subcommand(name))));
+    let template =
+        [HEADER, &everyday, &translate(language, FOOTER), "\n", &translate(language, TOPICS_FOOTER)].concat();
+    let program = program.mut_args(|it| if it.is_global_set() { it.help_heading("Global options") } else { it });
     let with_examples = |command: Command, name: &str| {
         let examples = examples::for_command(language, name);
         let lines: Vec<String> = examples.map(|(purpose, line)| format!("  # {purpose}\n  {line}\n")).collect();
         if lines.is_empty() { command } else { command.after_help(heading("Examples") + &lines.join("\n")) }
     };
-    program.help_template(template).after_help(translate(language, FOOTER)).mut_subcommands(|command| {
+    program.help_template(template).mut_subcommands(|command| {
         let name = command.get_name().to_owned();
         with_examples(command, &name).mut_subcommands(|inner| {
             let name = format!("{name}-{}", inner.get_name());
@@ -124,21 +149,46 @@ pub(super) fn with_help(language: Language, program: Command) -> Command {
     })
 }
 
+/// The help for `all`, `drbd` or `pcs`. `None` for any other topic.
+pub(super) fn topic(language: Language, program: Command, topic: &str) -> Option<Command> {
+    if ![ALL, DRBD, PCS].contains(&topic) {
+        return None;
+    }
+    let (program, mut template) = (translate_help(language, program), HEADER.to_owned());
+    template.extend(groups_of(language, &program, topic).into_iter().map(|(title, group)| section(&title, group)));
+    if topic == ALL {
+        template += &[&heading("Options"), "{options}\n\n"].concat();
+    }
+    Some(program.help_template(template + &translate(language, FOOTER)))
+}
+
 /// Splits the program into one copy per group, each with only that group's commands and preceded by its heading.
 pub(super) fn groups(language: Language, program: &Command) -> Vec<(String, Command)> {
-    let visible = || program.get_subcommands().filter(|command| !command.is_hide_set());
-    let is_listed = |command: &Command| GROUPS.iter().any(|(_, names)| names.contains(&command.get_name()));
-    let find = |name: &&str| visible().find(|command| command.get_name() == *name);
-    let mut groups: Vec<(&str, Vec<&Command>)> =
-        GROUPS.iter().map(|(title, names)| (*title, names.iter().filter_map(find).collect())).collect();
-    groups.push((OTHER_HEADING, visible().filter(|command| !is_listed(command)).collect()));
-    groups.retain(|(_, commands)| !commands.is_empty());
-    let copy = |commands: Vec<&Command>| {
-        let ordered =
-            commands.into_iter().enumerate().map(|(position, command)| command.clone().display_order(position));
-        Command::new("shimai").disable_help_subcommand(true).subcommands(ordered)
-    };
-    groups.into_iter().map(|(title, commands)| (translate(language, title), copy(commands))).collect()
+    groups_of(language, program, ALL)
+}
+
+fn groups_of(language: Language, program: &Command, topic: &str) -> Vec<(String, Command)> {
+    let is_listed = |command: &Command| GROUPS.iter().any(|(.., names)| names.contains(&command.get_name()));
+    let selected = GROUPS.iter().filter(|(own, ..)| topic == ALL || topic == *own);
+    let others = program.get_subcommands().filter(|it| topic == ALL && !it.is_hide_set() && !is_listed(it));
+    selected
+        .map(|(_, title, names)| (*title, list(names.iter().filter_map(|name| program.find_subcommand(name)))))
+        .chain([(OTHER_HEADING, list(others))])
+        .filter(|(_, group)| group.has_subcommands())
+        .map(|(title, group)| (translate(language, title), group))
+        .collect()
+}
+
+/// A program that has only these commands, in this order.
+fn list<'a>(commands: impl Iterator<Item = &'a Command>) -> Command {
+    let ordered = commands.enumerate().map(|(position, command)| command.clone().display_order(position));
+    Command::new("shimai").disable_help_subcommand(true).subcommands(ordered)
+}
+
+/// The part of a template that lists the commands of `group`.
+fn section(title: &str, group: Command) -> String {
+    let list = group.max_term_width(WIDTH_MAX).help_template("{subcommands}").render_help();
+    [&heading(title), list.ansi().to_string().trim_end(), "\n\n"].concat()
 }
 
 #[cfg(test)]
@@ -149,7 +199,7 @@ mod tests {
     use crate::cli::arguments::Arguments;
 
     fn help(language: Language, program: Command) -> String {
-        with_help(language, program).render_help().to_string()
+        topic(language, program, ALL).unwrap().render_help().to_string()
     }
 
     #[test]
@@ -164,7 +214,7 @@ mod tests {
                 "{command}: see GROUPS in cli/help_layout.rs\n{help}"
             );
         }
-        for name in GROUPS.iter().flat_map(|(_, names)| *names) {
+        for name in GROUPS.iter().flat_map(|(.., names)| *names).chain(EVERYDAY) {
             assert!(program.find_subcommand(name).is_some(), "GROUPS names {name}, which is not a command");
         }
     }
@@ -173,7 +223,7 @@ mod tests {
     fn groups_appear_in_order_with_status_first() {
         let help = help(Language::English, Arguments::command());
         let positions: Vec<usize> =
-            GROUPS.iter().map(|(title, _)| help.find(&format!("\n{title}:\n")).unwrap()).collect();
+            GROUPS.iter().map(|(_, title, _)| help.find(&format!("\n{title}:\n")).unwrap()).collect();
         assert!(positions.is_sorted(), "{help}");
         assert!(help.contains("\nGetting started:\n  status "), "{help}");
         assert!(help.contains("\nOptions:\n  -c, --config <FILE>"), "{help}");
@@ -189,8 +239,9 @@ mod tests {
     #[test]
     fn japanese_help_translates_headings_and_example_purposes() {
         let mut program = with_help(Language::Japanese, Arguments::command());
+        let all = help(Language::Japanese, Arguments::command());
         for (title, _) in groups(Language::Japanese, &program) {
-            assert!(!title.is_ascii() && program.render_help().to_string().contains(&title), "{title}");
+            assert!(!title.is_ascii() && all.contains(&title), "{title}");
         }
         let help = program.find_subcommand_mut("up").unwrap().render_help().to_string();
         assert!(help.contains("\n  shimai up data\n"), "{help}");
@@ -200,7 +251,7 @@ mod tests {
     #[test]
     fn every_common_command_shows_an_example() {
         let mut program = with_help(Language::English, Arguments::command());
-        for name in GROUPS[..3].iter().flat_map(|(_, names)| *names) {
+        for name in [0, 1, 4, 6, 7].into_iter().flat_map(|group| GROUPS[group].2).chain(EVERYDAY) {
             let help = program.find_subcommand_mut(name).unwrap().render_long_help().to_string();
             let (_, examples) = help.split_once("\nExamples:\n").unwrap_or_default();
             assert!(examples.contains(&format!("  shimai {name}")), "add an example for {name} to cli/examples.rs");

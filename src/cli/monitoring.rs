@@ -26,7 +26,7 @@ use crate::watch::{Report, runbook, snmp};
 /// The timeout for a report. It is slightly longer than the daemon waits for a resource.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same for a report with warnings, for which the daemon asks the other members.
-const FULL_REPORT_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const FULL_REPORT_TIMEOUT: Duration = Duration::from_secs(8);
 /// The polling intervals: `POLL_INTERVAL` for `top` and SNMP, and `TRACK_INTERVAL` for keepalived's track file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TRACK_INTERVAL: Duration = Duration::from_millis(250);
@@ -53,6 +53,11 @@ pub enum MonitoringCommand {
         /// Name of the resource
         #[arg(default_value = "all")]
         resource: String,
+    },
+    /// Wait until the cluster, a volume or a service is healthy
+    Wait {
+        /// A volume or a service; by default the whole cluster
+        name: Option<String>,
     },
     /// Run a health check; exit with 0 if it passes, or print the reason and exit with 1
     Check {
@@ -111,6 +116,7 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
         MonitoringCommand::WaitResume { resource } => {
             super::replacement::wait_resume(common, Some(resource.as_str()).filter(|name| *name != "all"))
         }
+        MonitoringCommand::Wait { name } => Ok(super::wait::wait(common, name.as_deref().filter(|it| *it != "all"))),
         MonitoringCommand::Snmp => serve_snmpd(common),
         MonitoringCommand::Differences(_) | MonitoringCommand::Storage(_) => {
             unreachable!("the daemon handles this command")
@@ -118,7 +124,7 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
     }
 }
 
-fn report(common: &Common) -> anyhow::Result<NodeView> {
+pub(super) fn report(common: &Common) -> anyhow::Result<NodeView> {
     request_report(common, None, FULL_REPORT_TIMEOUT)
 }
 

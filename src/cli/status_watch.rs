@@ -42,6 +42,9 @@ pub(super) fn watch(arguments: &Arguments, request: &Request) -> anyhow::Result<
 fn fetch_status(arguments: &Arguments, request: &Request) -> anyhow::Result<String> {
     let rendering = StatusFormat::of(&arguments.command, width(io::stdout()), io::stdout().is_terminal());
     let timeout = arguments.common.timeout.map_or(STATUS_TIMEOUT, Duration::from_secs);
+    if let Some(summary) = super::status_summary::fetch(arguments, Some(timeout))? {
+        return Ok(summary + "\n");
+    }
     let text = |response| match response {
         Response::Status(resources) => rendering.render(&resources, &arguments.common.socket()),
         Response::Text(lines) | Response::Done { sentence: Some(lines) } => translated(&lines) + "\n",

@@ -229,11 +229,10 @@ fn resources_share_a_metadata_device() {
 fn commands_of_the_cluster_are_explained_without_a_daemon() {
     let workspace = Workspace::new("");
     let create = workspace.ok(&["resource", "create", "--help"]);
-    assert!(create.starts_with("shimai resource create ID AGENT|@TEMPLATE [NAME=VALUE]..."), "{create}");
-    assert!(create.contains("\nFor example: shimai resource create vip IPaddr2 "), "{create}");
+    assert!(create.contains("\nUsage: shimai resource create ID AGENT|@TEMPLATE [NAME=VALUE]..."), "{create}");
+    assert!(create.contains("\nExamples:\n  shimai resource create vip IPaddr2 "), "{create}");
     assert_eq!(workspace.ok(&["help", "resource", "create"]), create);
-    let fence =
-        "shimai stonith fence NODE [--off]\n\nFences a node immediately.\n\nFor example: shimai stonith fence c\n";
+    let fence = "Fences a node immediately.\n\nUsage: shimai stonith fence NODE [--off]\n\nExamples:\n  shimai stonith fence c\n";
     for args in [&["fence", "--help", "c"][..], &["stonith", "fence", "c", "--help"], &["stonith", "help", "fence"]] {
         let expected = if args[0] == "fence" { workspace.ok(&["stonith", "--help"]) } else { fence.to_owned() };
         assert_eq!(workspace.ok(args), expected, "{args:?}");
@@ -242,7 +241,7 @@ fn commands_of_the_cluster_are_explained_without_a_daemon() {
         ["cluster", "quorum", "resource", "constraint", "property", "node", "stonith", "alert", "domain", "config"]
     {
         let listed = workspace.ok(&[group, "--help"]);
-        assert!(listed.lines().all(|line| line.starts_with(&format!("  {group} "))), "{listed}");
+        assert!(listed.contains(&format!("\nUsage: shimai {group} <COMMAND>\n\nCommands:\n  ")), "{listed}");
     }
     assert!(workspace.ok(&["help", "status"]).contains("Usage: shimai status [OPTIONS] [TARGET]"));
     assert!(workspace.ok(&["help"]).contains("  cluster "));

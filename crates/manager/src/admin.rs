@@ -104,6 +104,11 @@ impl AdminError {
                 let known = typed.iter().take(*at).map(String::as_str);
                 Some(known.chain(["--help"]).collect::<Vec<_>>().join(" "))
             }
+            Self::Words(CommandError::Missing { usage, .. } | CommandError::Surplus { usage, .. }) => {
+                let name =
+                    usage.split(' ').take_while(|word| word.starts_with(char::is_lowercase) && !word.contains('|'));
+                Some(name.chain(["--help"]).collect::<Vec<_>>().join(" "))
+            }
             Self::Propose(_) | Self::NoMajority => Some("quorum status".into()),
             Self::Revision(_) => Some("config history".into()),
             _ => None,

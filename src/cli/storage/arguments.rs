@@ -6,6 +6,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, ValueHint};
 
 use super::flags::{ChangeFlags, SnapshotFlags, VolumeFlags};
+pub(super) use super::snapshot_name::SnapshotName;
 use crate::api::Id;
 use crate::cluster::catalog::{parse_interval, parse_size};
 
@@ -200,6 +201,7 @@ pub enum VolumeArguments {
         flags: VolumeFlags,
     },
     /// Enlarge a volume and its file system while they are in use
+    #[command(visible_alias = "resize")]
     Grow {
         /// Name of the volume
         name: String,
@@ -370,15 +372,6 @@ pub enum VolumeArguments {
         /// Name of the volume
         name: String,
     },
-}
-
-/// The name of a snapshot and of its volume.
-#[derive(Clone, Debug, Args)]
-pub struct SnapshotName {
-    /// Name of the volume
-    pub(super) volume: String,
-    /// Name of the snapshot
-    pub(super) name: String,
 }
 
 /// The subcommands of `snapshot`.
@@ -571,7 +564,7 @@ fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
         .ok_or("expected an IP address of the node, with or without a port")
 }
 
-fn parse_snapshot(text: &str) -> Result<(String, String), &'static str> {
+pub(super) fn parse_snapshot(text: &str) -> Result<(String, String), &'static str> {
     split_names(text, '@').ok_or("expected VOLUME@SNAPSHOT, such as data@before-upgrade")
 }
 

@@ -6,6 +6,7 @@ mod flags;
 mod output;
 mod released;
 mod request;
+mod snapshot_name;
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use clap::{Args, FromArgMatches};
 pub(super) use self::arguments::StorageArguments;
 use self::arguments::{Format, SnapshotArguments, SnapshotName, VolumeArguments};
 use self::flags::{ChangeFlags, Invocation};
+pub(super) use self::output::table;
 use super::administer::width;
 use super::arguments::{Arguments, Common};
 use super::client::connect;
@@ -84,6 +86,9 @@ pub(super) fn perform_group_command(arguments: &Arguments, words: &[String]) -> 
 fn run(common: &Common, Invocation { request, format }: &Invocation) -> u8 {
     // A change takes as long as there is data to copy, and so has no default timeout.
     let waits = matches!(request, Request::Change { .. } | Request::Operation(OperationQuery { wait: true, .. }));
+    if waits {
+        super::interrupt::explain("operation list");
+    }
     let mut line = ProgressLine::on_stderr(width(std::io::stderr()));
     let result = call(&common.socket(), request, common.deadline(waits), &mut |progress| {
         let (sentence, percent) = (&translated(&progress.activity), progress.percent);

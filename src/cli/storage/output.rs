@@ -250,7 +250,7 @@ fn or_none(value: &Option<impl ToString>) -> String {
 }
 
 /// Aligns rows under a header. Control characters in the cells are escaped.
-fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+pub(in crate::cli) fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let escape = |cell: String| printable(&cell).replace('\n', " ");
     let rows: Vec<[String; N]> =
         std::iter::once(header.map(str::to_owned)).chain(rows).map(|row| row.map(escape)).collect();

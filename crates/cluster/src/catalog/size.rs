@@ -12,7 +12,7 @@ const SIZE_MAX: u64 = 1 << 50;
 /// The most digits in a number, so that it cannot overflow in any unit.
 const DIGITS_MAX: usize = 20;
 
-/// Parses a size such as `10G` or `1.5TiB`, and rounds it up to 4 KiB. The units are powers of 1024.
+/// Parses a size such as `10G`, `10GB`, `10Gi` or `1.5TiB`, and rounds it up to 4 KiB. The units are powers of 1024.
 ///
 /// # Errors
 /// The text has no unit, is no size, or is outside 1 MiB to 1 PiB.
@@ -24,7 +24,8 @@ pub fn parse_size(text: &str) -> Result<u64, CatalogError> {
         return Err(CatalogError::usage(format!("the size {text} needs a unit, such as {text}M or {text}G")));
     }
     let unit = unit.trim_start().to_ascii_uppercase();
-    let exponent = SIZE_UNITS.iter().find(|(letter, _)| matches!(unit.strip_prefix(letter), Some("" | "IB")));
+    let exponent =
+        SIZE_UNITS.iter().find(|(letter, _)| matches!(unit.strip_prefix(letter), Some("" | "B" | "I" | "IB")));
     let Some((digits, (_, exponent))) = digits.zip(exponent) else {
         return Err(CatalogError::usage(format!(
             "invalid size {text:?}: expected a number with the unit K, M, G, T or P (powers of 1024), such as 10G"
@@ -51,14 +52,20 @@ mod tests {
 
     #[test]
     fn size_needs_a_unit_and_is_rounded_up_to_a_block() {
-        for (text, bytes) in
-            [("10G", 10 << 30), ("1.5TiB", 3 << 39), ("8m", 8 << 20), ("1025K", 1028 << 10), ("1P", 1 << 50)]
-        {
+        for (text, bytes) in [
+            ("10G", 10 << 30),
+            ("10GB", 10 << 30),
+            ("10Gi", 10 << 30),
+            ("1.5TiB", 3 << 39),
+            ("8m", 8 << 20),
+            ("1025K", 1028 << 10),
+            ("1P", 1 << 50),
+        ] {
             assert_eq!(parse_size(text), Ok(bytes), "{text}");
         }
         for (text, expected) in [
             ("10", "needs a unit"),
-            ("10GB", "invalid size"),
+            ("10GBi", "invalid size"),
             ("", "invalid size"),
             ("G", "invalid size"),
             ("-1G", "invalid size"),
