@@ -6,6 +6,7 @@ mod error;
 mod export;
 pub(crate) mod kept_services;
 mod requests;
+mod schedule;
 pub(crate) mod transaction;
 mod types;
 
@@ -15,11 +16,12 @@ pub use checksums::CHECKSUM_DISK_OPTION;
 pub use error::{CatalogError, check_name};
 pub use export::{EXPORT_PORT, VolumeExport};
 pub use requests::{Goal, RequestKey, RequestRecord};
+pub use schedule::{JobKind, Schedule};
 pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, SAFETY_LEVEL, can_apply};
 pub use types::{
-    Backlog, Catalog, ContentsCheck, DEFAULT_POOL, Disk, DiskId, Failure, JobKind, Mount, MountState, OldData,
-    Operation, OperationKind, Pool, PoolKind, PoolUsage, Progress, SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotPart,
-    SnapshotState, Source, Stage, StoppedDisk, Tombstone, VOLUMES_MAX, Volume, VolumeClient, VolumeCopy,
+    Backlog, Catalog, ContentsCheck, DEFAULT_POOL, Disk, DiskId, Failure, Mount, MountState, OldData, Operation,
+    OperationKind, Pool, PoolKind, PoolUsage, Progress, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, Source,
+    Stage, StoppedDisk, Tombstone, VOLUMES_MAX, Volume, VolumeClient, VolumeCopy,
 };
 
 use super::ClusterState;
