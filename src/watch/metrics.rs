@@ -282,7 +282,7 @@ fn add_storage_samples(samples: &mut Samples<'_>, storage: &StorageView) {
                 ("shimai_schedule_failed", schedule.last_error.is_some().into()),
             ];
             // Prometheus reserves the label `job`.
-            samples.all(&[name, ("schedule", schedule.job.name())], &rows);
+            samples.all(&[name, ("schedule", schedule.label().as_str())], &rows);
         }
     }
 }

@@ -38,11 +38,13 @@ fn select(view: &StorageView, request: &Request) -> Result<Reply, ApiError> {
             Reply::Snapshots(view.list(all))
         }
         Request::Schedules(Selection { name, volume, .. }) => {
-            let all: Vec<_> = volumes(view, volume)?.into_iter().flat_map(|it| it.schedules).collect();
+            let all: Vec<_> =
+                volumes(view, volume)?.into_iter().flat_map(|it| it.schedules).map(|it| (it.label(), it)).collect();
             let volume = volume.as_deref().unwrap_or("*");
             let missing =
                 |job: &str| not_found(format!("{volume} has no {} schedule", job.escape_debug()), "schedule list");
-            Reply::Schedules(view.list(named(&all, name, |it| it.job.name(), missing)?))
+            let found = named(&all, name, |it| it.0.as_str(), missing)?;
+            Reply::Schedules(view.list(found.into_iter().map(|it| it.1).collect()))
         }
         Request::Watch(_) => Reply::Storage(view.clone()),
         _ => return Err(ApiError::new(ErrorKind::Unsupported, "this version does not support the request")),

@@ -3,7 +3,7 @@
 use super::Warning;
 use crate::api::view::{CopyView, PoolView, StorageView, VolumeView};
 use crate::cluster::catalog::{
-    Catalog, MountState, Operation, OperationKind, SnapshotState, Stage, Volume, format_size, job_name,
+    Catalog, MountState, Operation, OperationKind, SnapshotState, Stage, Volume, format_size,
 };
 
 /// The sections `Volumes` and `Pools` of `status`. A section without lines is left out.
@@ -74,9 +74,8 @@ pub(crate) fn explain(catalog: &Catalog, name: &str) -> Vec<Warning> {
             found.push(note(name, fact, rule, format!("shimai snapshot list {name}")));
         }
     }
-    for (job, schedule) in &volume.schedules {
+    for (job, schedule) in volume.all_schedules() {
         if let Some(error) = &schedule.last_error {
-            let job = job_name(*job);
             let fact = format!("the last scheduled {job} failed: {error}");
             let rule = "a failed job runs again at its next interval";
             found.push(note(name, fact, rule, format!("shimai schedule list {name}")));

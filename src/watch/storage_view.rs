@@ -8,7 +8,7 @@ use crate::api::view::{
 };
 use crate::api::{ApiError, ErrorKind, Id, build};
 use crate::cluster::catalog::{
-    self, CatalogError, JobKind, MountState, OperationKind, PoolUsage, RequestRecord, Schedule, Snapshot,
+    self, CatalogError, MountState, OperationKind, PoolUsage, RequestRecord, Schedule, ScheduleId, Snapshot,
     SnapshotState, Volume, VolumeCopy,
 };
 use crate::cluster::report::health::{self, HealthWarning};
@@ -133,7 +133,7 @@ pub(crate) fn volume_view(state: &ClusterState, name: &str, volume: &Volume) -> 
         attachment: volume.attachment.clone().map(attachment_view),
         options: volume.options.iter().map(masked).chain(rebuild_after).chain(network_writes).collect(),
         snapshots: snapshots.into_iter().map(|(own, snapshot)| snapshot_view(name, own, snapshot)).collect(),
-        schedules: volume.schedules.iter().map(|(job, schedule)| schedule_view(name, *job, schedule)).collect(),
+        schedules: volume.all_schedules().map(|(id, schedule)| schedule_view(name, id, schedule)).collect(),
         problem: volume.failure.as_ref().map(|failure| failure.reason.clone()),
     })
 }
@@ -210,6 +210,7 @@ fn snapshot_view(volume: &str, name: &str, snapshot: &Snapshot) -> SnapshotView 
         missing_on: snapshot.missing.keys().cloned().collect(),
         nodes,
         pause_micros: snapshot.pause_micros,
+        with: snapshot.group.iter().flat_map(|it| &it.volumes).filter(|it| *it != volume).cloned().collect(),
     })
 }
 
@@ -217,10 +218,17 @@ fn attachment_view(catalog::Attachment { id, node, owner, since, device, .. }: c
     build!(AttachmentView { id: Id(id), node, owner, since: since.0, device })
 }
 
-fn schedule_view(volume: &str, job: JobKind, schedule: &Schedule) -> ScheduleView {
+fn schedule_view(volume: &str, id: ScheduleId, schedule: &Schedule) -> ScheduleView {
     build!(ScheduleView {
         volume: volume.to_owned(),
-        job: released::job(job),
+        job: released::job(id.job),
+        name: id.name,
+        at: schedule.at_seconds.map(catalog::format_time_of_day),
+        with: schedule.with.clone(),
+        recipients: schedule.recipients.clone(),
+        stall_seconds: schedule.stall_seconds,
+        from_snapshot: schedule.from_snapshot.clone(),
+        next_run: Some(catalog::next_start(schedule).0),
         every_seconds: schedule.every_seconds,
         keep: schedule.keep,
         directory: schedule.directory.clone(),

@@ -448,6 +448,9 @@ pub struct CreateSnapshot {
     /// Labels, which have no effect on the cluster.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    /// Other volumes that get a snapshot of this name at the same instant.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub with: Vec<String>,
 }
 
 /// Deletes a snapshot.
@@ -484,15 +487,33 @@ pub struct SetSchedule {
     pub volume: String,
     /// The job to run.
     pub job: Job,
-    /// The interval between two starts. A new schedule needs it.
+    /// The interval between two starts. A new schedule needs it or `at`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub every_seconds: Option<u64>,
     /// How many snapshots or backups to keep.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep: Option<u32>,
-    /// The directory for backups.
+    /// The directory or `s3://` location for backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<String>,
+    /// The name that distinguishes the schedule from others of its job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The time of day in UTC, such as `02:30`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at: Option<String>,
+    /// The other volumes that each snapshot covers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub with: Vec<String>,
+    /// The public `age` keys for which backups are encrypted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub recipients: Vec<String>,
+    /// How long a backup may make no progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stall_seconds: Option<u64>,
+    /// The snapshot schedule whose newest snapshot is backed up. `default` is the one without a name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from_snapshot: Option<String>,
 }
 
 /// Stops running a job.
@@ -504,6 +525,9 @@ pub struct DeleteSchedule {
     pub volume: String,
     /// The job to stop running.
     pub job: Job,
+    /// The name that distinguishes the schedule from others of its job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
 }
 
 /// Ends an evacuation after its current volume.

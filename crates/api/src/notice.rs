@@ -6,7 +6,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Id;
-use crate::view::Job;
 use shimai_model::units::format_size;
 
 /// A note or a warning with its sentence, which a client can show without knowing the kind.
@@ -140,17 +139,17 @@ pub enum Note {
     #[error("{node} does not have the snapshot: it was offline or not in sync, or see `shimai timeline`")]
     SnapshotSkipsCopy { node: String },
     #[error("created the {job} schedule of {volume}; its first run is at {first_run}")]
-    ScheduleCreated { job: Job, volume: String, first_run: String },
+    ScheduleCreated { job: String, volume: String, first_run: String },
     #[error("changed the {job} schedule of {volume}")]
-    ScheduleChanged { job: Job, volume: String },
+    ScheduleChanged { job: String, volume: String },
     #[error("the {job} schedule of {volume} is unchanged")]
-    ScheduleUnchanged { job: Job, volume: String },
+    ScheduleUnchanged { job: String, volume: String },
     #[error("{volume}: another node takes the backup, into the directory on {node}")]
     BackupForwarded { volume: String, node: String },
     #[error("{line}")]
     BackupOutput { line: String },
     #[error("deleted the {job} schedule of {volume}")]
-    ScheduleDeleted { job: Job, volume: String },
+    ScheduleDeleted { job: String, volume: String },
     /// A kind that a later release has added.
     #[error("unknown")]
     #[serde(other)]

@@ -28,7 +28,7 @@ pub enum Request {
     Volumes(Selection),
     /// Lists the snapshots. The reply is `Snapshots`.
     Snapshots(Selection),
-    /// Lists the schedules, whose names are those of their jobs. The reply is `Schedules`.
+    /// Lists the schedules, whose names are `JOB` or `JOB:NAME`. The reply is `Schedules`.
     Schedules(Selection),
     /// Lists the running and the recent operations, oldest first. The reply is `Operations`.
     Operations(Selection),

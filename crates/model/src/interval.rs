@@ -1,4 +1,4 @@
-//! The intervals of schedules and options, as operators write and read them.
+//! The intervals and times of schedules and options, as operators write and read them.
 
 /// The units of an interval with their lengths in seconds, longest first.
 const INTERVAL_UNITS: [(&str, u64); 5] = [("w", 7 * 86_400), ("d", 86_400), ("h", 3600), ("m", 60), ("s", 1)];
@@ -20,9 +20,30 @@ pub fn format_interval(seconds: u64) -> String {
     format!("{}{unit}", seconds / length)
 }
 
+/// Parses a time such as `02:30` into seconds after midnight.
+#[must_use]
+pub fn parse_time_of_day(text: &str) -> Option<u32> {
+    let (hours, minutes) = text.split_once(':').filter(|(_, minutes)| minutes.len() == 2 && !text.contains('+'))?;
+    let (hours, minutes): (u32, u32) = (hours.parse().ok()?, minutes.parse().ok()?);
+    (hours < 24 && minutes < 60).then(|| hours * 3600 + minutes * 60)
+}
+
+/// Formats seconds after midnight as `02:30`.
+#[must_use]
+pub fn format_time_of_day(seconds: u32) -> String {
+    format!("{:02}:{:02}", seconds / 3600, seconds / 60 % 60)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn time_of_day_has_hours_and_minutes() {
+        assert_eq!(["0:00", "02:30", "23:59"].map(parse_time_of_day), [0, 9000, 86_340].map(Some));
+        assert_eq!(["2", "24:00", "1:60", "1:5", "1:+5", "1:30pm", "1:30:00"].map(parse_time_of_day), [None; 7]);
+        assert_eq!(format_time_of_day(9000), "02:30");
+    }
 
     #[test]
     fn interval_needs_a_unit_and_must_not_overflow() {

@@ -232,10 +232,11 @@ fn snapshots(snapshots: &[SnapshotView]) -> String {
 
 fn schedules(schedules: &[ScheduleView]) -> String {
     let row = |schedule: &ScheduleView| {
+        let every = format_interval(schedule.every_seconds);
         [
-            schedule.volume.clone(),
-            schedule.job.to_string(),
-            format_interval(schedule.every_seconds),
+            schedule.with.iter().fold(schedule.volume.clone(), |all, other| format!("{all},{other}")),
+            schedule.label(),
+            schedule.at.iter().fold(every, |every, at| format!("{every}@{at}")),
             or_none(&schedule.keep),
             or_none(&schedule.directory),
             or_none(&schedule.last_success.map(date)),

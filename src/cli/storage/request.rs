@@ -98,9 +98,9 @@ fn new_volume(
 fn snapshot(command: SnapshotArguments, force: bool) -> Invocation {
     use SnapshotArguments as S;
     match command {
-        S::Create { snapshot: SnapshotName { volume, name }, labels, if_not_exists, flags } => {
+        S::Create { snapshot: SnapshotName { volume, name }, with, labels, if_not_exists, flags } => {
             let labels = labels.into_iter().collect();
-            flags.invoke(act!(CreateSnapshot { volume, snapshot: name, labels })).if_not_exists(if_not_exists)
+            flags.invoke(act!(CreateSnapshot { volume, snapshot: name, labels, with })).if_not_exists(if_not_exists)
         }
         S::List { volume, labels, format } => {
             let labels = labels.into_iter().collect();
@@ -139,15 +139,41 @@ fn schedule(command: ScheduleArguments) -> Invocation {
         arguments::Job::Verify => Job::Verify,
     };
     match command {
-        ScheduleArguments::Create { volume, job, every, keep, to, if_not_exists, flags } => {
-            let action = act!(SetSchedule { volume, job: kind(job), every_seconds: every, keep, directory: to });
+        ScheduleArguments::Create {
+            volume,
+            job,
+            every,
+            keep,
+            to,
+            name,
+            at,
+            with,
+            recipients,
+            from_snapshot,
+            stall_seconds,
+            if_not_exists,
+            flags,
+        } => {
+            let action = act!(SetSchedule {
+                volume,
+                job: kind(job),
+                every_seconds: every,
+                keep,
+                directory: to,
+                name,
+                at,
+                with,
+                recipients,
+                from_snapshot,
+                stall_seconds
+            });
             flags.invoke(action).if_not_exists(if_not_exists)
         }
         ScheduleArguments::List { volume, format } => {
             Invocation { request: Request::Schedules(build!(Selection { volume })), format }
         }
-        ScheduleArguments::Delete { volume, job, if_exists, flags } => {
-            flags.invoke(act!(DeleteSchedule { volume, job: kind(job) })).if_exists(if_exists)
+        ScheduleArguments::Delete { volume, job, name, if_exists, flags } => {
+            flags.invoke(act!(DeleteSchedule { volume, job: kind(job), name })).if_exists(if_exists)
         }
     }
 }

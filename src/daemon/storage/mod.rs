@@ -12,5 +12,6 @@ pub(super) mod probe;
 pub(super) mod rebuild;
 pub(super) mod schedules;
 pub(super) mod snapshots;
+mod turns;
 pub(super) mod users;
 pub(super) mod volumes;

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 pub(in crate::daemon) use self::snapshot_job::yield_to_rollback;
 use super::node::Node;
 use crate::backup::Job;
-use crate::cluster::catalog::{self, CatalogError, JobKind, Schedule, job_name};
+use crate::cluster::catalog::{self, CatalogError, JobKind, Schedule, ScheduleId};
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
 use crate::control::{Request, Verb};
@@ -66,15 +66,16 @@ pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
         let Some(current) = manager.upgrade() else { return };
         let mut sleep = None;
         if let Some(state) = current.current_state() {
-            for (volume, job, schedule) in claimed_jobs(&state, current.consensus().node()) {
-                let key = (volume.clone(), job);
+            for (volume, id, schedule) in claimed_jobs(&state, current.consensus().node()) {
+                let key = (volume.clone(), id.clone());
                 if !running.values().any(|other| *other == key) {
-                    let task = run_and_record(node.clone(), manager.clone(), volume, job, schedule);
+                    let task = run_and_record(node.clone(), manager.clone(), volume, id, schedule);
                     running.insert(tasks.spawn(boxed(task)).id(), key);
                 }
             }
             sleep = claim_next_job(&current, &state).await;
-        } else if current.consensus().latest().catalog().volumes.values().any(|it| !it.schedules.is_empty()) {
+        } else if current.consensus().latest().catalog().volumes.values().any(|it| it.all_schedules().next().is_some())
+        {
             // The quorum can return without a change of the state.
             sleep = Some(RETRY_DELAY);
         }
@@ -90,12 +91,11 @@ pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
     }
 }
 
-fn claimed_jobs(state: &ClusterState, node: &str) -> Vec<(String, JobKind, Schedule)> {
+fn claimed_jobs(state: &ClusterState, node: &str) -> Vec<(String, ScheduleId, Schedule)> {
     let mut jobs = Vec::new();
     for (name, volume) in &state.catalog().volumes {
-        let claimed =
-            volume.schedules.iter().filter(|(_, schedule)| catalog::claimed_by(state, schedule) == Some(node));
-        jobs.extend(claimed.map(|(job, schedule)| (name.clone(), *job, schedule.clone())));
+        let claimed = volume.all_schedules().filter(|(_, schedule)| catalog::claimed_by(state, schedule) == Some(node));
+        jobs.extend(claimed.map(|(id, schedule)| (name.clone(), id, schedule.clone())));
     }
     jobs
 }
@@ -103,7 +103,7 @@ fn claimed_jobs(state: &ClusterState, node: &str) -> Vec<(String, JobKind, Sched
 /// Claims the job that has been due longest. Returns the time after which to look again, or `None` if no job waits.
 async fn claim_next_job(manager: &Manager, state: &ClusterState) -> Option<Duration> {
     let (node, now) = (manager.consensus().node(), clock::time_of_day());
-    let scheduled = state.catalog().volumes.iter().filter(|(_, volume)| !volume.schedules.is_empty());
+    let scheduled = state.catalog().volumes.iter().filter(|(_, volume)| volume.all_schedules().next().is_some());
     let next = |name| Some((catalog::next_job(state, name, node, Timestamp(now.as_secs()))?.0, name));
     let (due, volume) = scheduled.filter_map(|(name, _)| next(name.as_str())).min()?;
     let remaining = Duration::from_secs(due.0).saturating_sub(now);
@@ -122,25 +122,22 @@ async fn claim_next_job(manager: &Manager, state: &ClusterState) -> Option<Durat
 }
 
 /// Runs a claimed job, and records its result as soon as the cluster has quorum.
-async fn run_and_record(node: Weak<Node>, manager: Weak<Manager>, volume: String, job: JobKind, schedule: Schedule) {
+async fn run_and_record(node: Weak<Node>, manager: Weak<Manager>, volume: String, id: ScheduleId, schedule: Schedule) {
     let Some(node) = node.upgrade() else { return };
-    let result = match job {
-        JobKind::Snapshot => {
-            let start = schedule.last_start.unwrap_or_default();
-            snapshot_job::run(&node, &volume, start).await
-        }
+    let result = match id.job {
+        JobKind::Snapshot => snapshot_job::run(&node, &volume, &id, &schedule).await,
         JobKind::Backup => take_backup(&node, &volume, &schedule).await,
         JobKind::Verify => verify(&node, &volume).await,
         _ => Err(catalog::CatalogError::new("this daemon does not know that job; upgrade it").into()),
     };
     let result = result.map_err(|error| error.to_string());
     if let Err(why) = &result {
-        tracing::warn!(resource = volume, "the scheduled {} failed: {why}", job_name(job));
+        tracing::warn!(resource = volume, "the scheduled {} failed: {why}", id);
     }
     while let Some(manager) = manager.upgrade() {
         let runner = manager.consensus().node().to_owned();
         let recorded = manager.update_catalog(|edit| {
-            catalog::finish_job(edit, &volume, job, &runner, &result);
+            catalog::finish_run(edit, &volume, &id, &runner, &result);
             Ok(())
         });
         if recorded.await.is_ok() {

@@ -111,7 +111,7 @@ fn snapshots() -> Vec<Route> {
             .named("GetSnapshot", "Returns one snapshot."),
         change("POST", "/v1/volumes/{volume}/snapshots", A::CreateSnapshot)
             .required(&["snapshot"])
-            .optional(&["labels"])
+            .optional(&["labels", "with"])
             .options(&["if-not-exists"]),
         change("DELETE", "/v1/volumes/{volume}/snapshots/{snapshot}", A::DeleteSnapshot).options(&["snapshot-id"]),
         change("POST", "/v1/volumes/{volume}/snapshots/{snapshot}/rollback", A::Rollback)
@@ -126,12 +126,12 @@ fn schedules() -> Vec<Route> {
             .named("ListSchedules", "Lists the schedules.")
             .optional(&["volume"]),
         item::<ScheduleView>("/v1/volumes/{volume}/schedules/{job}", R::Schedules)
-            .named("GetSchedule", "Returns one schedule."),
+            .named("GetSchedule", "Returns one schedule. A named one is `JOB:NAME`."),
         change("PUT", "/v1/volumes/{volume}/schedules/{job}", A::SetSchedule)
-            .optional(&["every-seconds", "keep"])
-            .local(&["directory"])
+            .optional(&["name", "every-seconds", "at", "keep", "with", "from-snapshot", "stall-seconds"])
+            .local(&["directory", "recipients"])
             .options(&["if-not-exists"]),
-        change("DELETE", "/v1/volumes/{volume}/schedules/{job}", A::DeleteSchedule),
+        change("DELETE", "/v1/volumes/{volume}/schedules/{job}", A::DeleteSchedule).optional(&["name"]),
     ]
 }
 

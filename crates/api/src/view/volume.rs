@@ -193,6 +193,9 @@ pub struct SnapshotView {
     pub missing_on: Vec<String>,
     /// How long writes were paused.
     pub pause_micros: u64,
+    /// The other volumes whose snapshots of this name were taken at the same instant.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub with: Vec<String>,
 }
 
 /// One schedule of a volume. Times are in seconds since 1970.
@@ -208,7 +211,7 @@ pub struct ScheduleView {
     pub every_seconds: u64,
     /// How many snapshots or backups are kept.
     pub keep: Option<u32>,
-    /// The directory for backups.
+    /// The directory or `s3://` location for backups.
     pub directory: Option<String>,
     /// When the schedule was created.
     pub created: u64,
@@ -218,6 +221,35 @@ pub struct ScheduleView {
     pub last_success: Option<u64>,
     /// Why the last run failed, if it did.
     pub last_error: Option<String>,
+    /// The name that distinguishes the schedule from others of its job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The time of day in UTC, such as `02:30`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at: Option<String>,
+    /// The other volumes that each snapshot covers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub with: Vec<String>,
+    /// The public `age` keys for which backups are encrypted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub recipients: Vec<String>,
+    /// How long a backup may make no progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stall_seconds: Option<u64>,
+    /// The snapshot schedule whose newest snapshot is backed up. `default` is the one without a name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from_snapshot: Option<String>,
+    /// When the next run is due. Release 0.2.0 sends none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_run: Option<u64>,
+}
+
+impl ScheduleView {
+    /// The job with the schedule's name, such as `snapshot` or `snapshot:daily`.
+    #[must_use]
+    pub fn label(&self) -> String {
+        self.name.as_ref().map_or_else(|| self.job.to_string(), |name| format!("{}:{name}", self.job))
+    }
 }
 
 impl SnapshotView {

@@ -33,7 +33,7 @@ pub fn request_outcome(state: &ClusterState, record: &RequestRecord) -> Option<R
     let is_reached = match &record.goal {
         Goal::Saved | Goal::Committed => true,
         Goal::Served => is_served(state, name, volume),
-        Goal::SnapshotReady => return snapshot_outcome(name, volume, record),
+        Goal::SnapshotReady => return snapshot_outcome(state, name, volume, record),
         Goal::HostReady { .. } if volume.host(node).is_none() => {
             return failed(format!("the copy of {name} on {node} was removed in the meantime"));
         }
@@ -118,9 +118,15 @@ fn failed(message: String) -> Option<Result<(), CatalogError>> {
     Some(Err(CatalogError::of(ErrorKind::Failed, message)))
 }
 
-fn snapshot_outcome(volume: &str, stored: &Volume, record: &RequestRecord) -> Option<Result<(), CatalogError>> {
+fn snapshot_outcome(
+    state: &ClusterState,
+    volume: &str,
+    stored: &Volume,
+    record: &RequestRecord,
+) -> Option<Result<(), CatalogError>> {
     if let Some(snapshot) = stored.snapshots.values().find(|it| Some(it.id) == record.work) {
-        return is_finished(snapshot).then_some(Ok(()));
+        let group = super::group_members(state.catalog(), snapshot);
+        return (is_finished(snapshot) && group.iter().all(|(_, it)| is_finished(it))).then_some(Ok(()));
     }
     let name = record.object.as_deref().unwrap_or_default();
     failed(match stored.failure.as_ref().filter(|it| Some(it.operation) == record.work) {

@@ -34,9 +34,11 @@ mod placement;
 mod pools;
 mod resources;
 mod resync_snapshots;
+mod schedule_settings;
 mod schedules;
 mod services;
 mod size;
+mod snapshot_groups;
 mod snapshot_parts;
 mod snapshot_retention;
 mod snapshots;
@@ -82,13 +84,16 @@ pub use resources::{address_service, check_volumes_are_kept, mount_service, volu
 pub use resync_snapshots::{
     begin_resync_snapshot, due_resync_snapshot, finish_resync, has_resync_snapshot, has_resync_to_finish,
 };
+pub use schedule_settings::{
+    ScheduleSettings, change_schedule, delete_schedule, new_schedule, remove_schedule, set_schedule,
+};
 pub use schedules::{
-    changed_schedule, claim_job, claimed_by, delete_schedule, finish_job, job_name, job_runner, new_schedule, next_job,
-    set_schedule,
+    claim_job, claimed_by, finish_job, finish_run, job_name, job_runner, next_job, next_start, snapshot_schedules_of,
 };
 pub use services::{VolumeContents, plan_address, plan_mount, plan_unmount, record_contents};
-pub use shimai_model::interval::{format_interval, parse_interval};
+pub use shimai_model::interval::{format_interval, format_time_of_day, parse_interval, parse_time_of_day};
 pub use size::{format_size, parse_size};
+pub use snapshot_groups::{group_members, request_snapshots};
 pub use snapshot_parts::{
     PartChange, PartPresence, change_parts, due_part_changes, nodes_moving_snapshots, record_transfer,
     snapshots_only_on,

@@ -1,11 +1,12 @@
 //! Decides which scheduled snapshots are deleted: those beyond `--keep`, and those that take the room of a rollback.
 //!
-//! Invariants: a snapshot that an operator took is never deleted here. A run stops deleting once it has freed what its
+//! Invariants: a snapshot that an operator or another schedule took is never deleted here. A run stops deleting once it has freed what its
 //! own snapshot took, so a pool that other data fills for a while does not cost the volume its history.
 
 use super::create::{is_finished, room_for_disk};
 use super::{
-    Catalog, CatalogError, Edit, JobKind, PoolUsage, SNAPSHOTS_MAX, Snapshot, Volume, delete_snapshot, format_size,
+    Catalog, CatalogError, Edit, PoolUsage, SNAPSHOTS_MAX, Snapshot, SnapshotSeries, Volume, claimed_by,
+    delete_snapshot, format_size, group_members,
 };
 
 /// From this usage of a thin pool, at which the health has a warning, the number of scheduled snapshots stops growing.
@@ -18,34 +19,58 @@ pub(super) fn next_sequence(volume: &Volume) -> u64 {
     volume.snapshots.values().map(|snapshot| snapshot.sequence).max().unwrap_or(0) + 1
 }
 
-/// A volume's readable scheduled snapshots, oldest first. Only the time orders those without a sequence number, so the
+/// The readable snapshots of a series, oldest first. Only the time orders those without a sequence number, so the
 /// caller names the one that it has just taken.
-fn in_order<'a>(volume: &'a Volume, newest: Option<&str>) -> Vec<(&'a String, &'a Snapshot)> {
-    let mut all: Vec<_> =
-        volume.snapshots.iter().filter(|(_, it)| it.is_scheduled && is_finished(it) && !it.is_lost()).collect();
+fn in_order<'a>(volume: &'a Volume, series: &SnapshotSeries, newest: Option<&str>) -> Vec<(&'a String, &'a Snapshot)> {
+    let mut all: Vec<_> = volume
+        .snapshots
+        .iter()
+        .filter(|(_, it)| it.is_scheduled && it.series == *series && is_finished(it) && !it.is_lost())
+        .collect();
     all.sort_by_key(|(name, it)| (Some(name.as_str()) == newest, it.sequence, it.at));
     all
 }
 
-fn beyond(volume: &Volume, keep: usize, newest: Option<&str>) -> Vec<String> {
-    let all = in_order(volume, newest);
+pub(super) fn newest_of_series<'a>(volume: &'a Volume, series: &SnapshotSeries) -> Option<&'a Snapshot> {
+    in_order(volume, series, None).pop().map(|(_, snapshot)| snapshot)
+}
+
+/// Deletes a snapshot with the others of its group, and returns true. Deletes none while a clone, a rollback or a scheduled
+/// backup is reading one of them.
+fn delete_with_group(edit: &mut Edit<'_>, volume: &str, name: &str) -> bool {
+    let catalog = &edit.catalog;
+    let Some(snapshot) = catalog.volumes.get(volume).and_then(|it| it.snapshots.get(name)) else { return false };
+    let members =
+        if snapshot.group.is_some() { group_members(catalog, snapshot) } else { vec![(volume.to_owned(), snapshot)] };
+    let is_read = members.iter().any(|(volume, member)| {
+        let mut schedules = catalog.volumes[volume].all_schedules();
+        catalog.reader_of(member).is_some()
+            || schedules.any(|(_, it)| it.snapshot_id == Some(member.id) && claimed_by(edit.state, it).is_some())
+    });
+    let volumes: Vec<String> = members.into_iter().map(|(volume, _)| volume).collect();
+    !is_read && volumes.iter().all(|volume| delete_snapshot(edit, volume, name).is_ok())
+}
+
+fn beyond(volume: &Volume, series: &SnapshotSeries, keep: usize, newest: Option<&str>) -> Vec<String> {
+    let all = in_order(volume, series, newest);
     all[..all.len().saturating_sub(keep)].iter().map(|(name, _)| (*name).clone()).collect()
 }
 
-/// The names of a volume's scheduled snapshots beyond the newest `keep`, oldest first.
+/// The names of the snapshots of a volume's unnamed schedule beyond the newest `keep`, oldest first.
 #[must_use]
 pub fn expired_snapshots(volume: &Volume, keep: u32) -> Vec<String> {
-    beyond(volume, keep as usize, None)
+    beyond(volume, &SnapshotSeries::default(), keep as usize, None)
 }
 
 /// Cancels the scheduled snapshot that is being taken of a volume, which would make a rollback wait for a whole copy.
 /// Returns whether there was one.
 pub fn cancel_scheduled_snapshot(edit: &mut Edit<'_>, volume: &str) -> bool {
-    let Some(record) = edit.catalog.volumes.get_mut(volume) else { return false };
+    let Some(record) = edit.catalog.volumes.get(volume) else { return false };
     let unfinished = record.snapshots.iter().find(|(_, it)| it.is_scheduled && !is_finished(it));
-    let Some(name) = unfinished.map(|(name, _)| name.clone()) else { return false };
+    let Some((name, series)) = unfinished.map(|(name, it)| (name.clone(), it.series.clone())) else { return false };
+    let (owner, id) = series.owner(volume);
     // If the copy has taken longer than the interval, the next run would otherwise be due at once.
-    if let Some(schedule) = record.schedules.get_mut(&JobKind::Snapshot) {
+    if let Some(schedule) = edit.catalog.volumes.get_mut(owner).and_then(|it| it.schedule_mut(&id)) {
         schedule.last_start = Some(edit.now);
     }
     delete_snapshot(edit, volume, &name).is_ok()
@@ -70,6 +95,7 @@ pub struct PoolChange {
 pub struct SnapshotRetention {
     volume: String,
     volume_id: u64,
+    series: SnapshotSeries,
     count_before: usize,
     /// The name of the snapshot that the run takes.
     newest: String,
@@ -78,22 +104,25 @@ pub struct SnapshotRetention {
 impl SnapshotRetention {
     /// Begins a run that will take the snapshot `newest` of a volume.
     #[must_use]
-    pub fn new(volume: &str, record: &Volume, newest: &str) -> Self {
-        let count_before = in_order(record, None).len();
-        Self { volume: volume.into(), volume_id: record.id, count_before, newest: newest.into() }
+    pub fn new(volume: &str, record: &Volume, series: SnapshotSeries, newest: &str) -> Self {
+        let count_before = in_order(record, &series, None).len();
+        Self { volume: volume.into(), volume_id: record.id, series, count_before, newest: newest.into() }
     }
 
     /// The volume and its `--keep`, unless the volume or the schedule has been deleted during the run.
     fn find<'a>(&self, catalog: &'a Catalog) -> Option<(&'a Volume, usize)> {
         let record = catalog.volumes.get(&self.volume).filter(|record| record.id == self.volume_id)?;
-        Some((record, record.schedules.get(&JobKind::Snapshot)?.keep? as usize))
+        let (owner, id) = self.series.owner(&self.volume);
+        Some((record, catalog.volumes.get(owner)?.schedule(&id)?.keep? as usize))
     }
 
     /// Whether the new snapshot appears older than another one. That happens after the clock was set back, in a cluster
     /// whose catalog level does not allow sequence numbers yet.
     #[must_use]
     pub fn is_out_of_order(&self, catalog: &Catalog) -> bool {
-        self.find(catalog).is_some_and(|(record, _)| in_order(record, None) != in_order(record, Some(&self.newest)))
+        self.find(catalog).is_some_and(|(record, _)| {
+            in_order(record, &self.series, None) != in_order(record, &self.series, Some(&self.newest))
+        })
     }
 
     /// Raises the catalog level, and gives the new snapshot the highest sequence number.
@@ -105,12 +134,11 @@ impl SnapshotRetention {
         }
     }
 
-    /// Deletes the snapshots beyond `--keep`. One that a clone or a rollback is reading stays until a later run.
+    /// Deletes the snapshots beyond `--keep`. One that is being read stays until a later run.
     pub fn delete_expired(&self, edit: &mut Edit<'_>) {
         let Some((record, keep)) = self.find(&edit.catalog) else { return };
-        for name in beyond(record, keep, Some(&self.newest)) {
-            // The only possible refusal is that of a snapshot with a reader.
-            let _ = delete_snapshot(edit, &self.volume, &name);
+        for name in beyond(record, &self.series, keep, Some(&self.newest)) {
+            delete_with_group(edit, &self.volume, &name);
         }
     }
 
@@ -121,12 +149,12 @@ impl SnapshotRetention {
         let over_limit = self.beyond_limit(record);
         let (name, message) =
             over_limit.or_else(|| pools.iter().find_map(|pool| self.beyond_room(&edit.catalog, record, pool)))?;
-        delete_snapshot(edit, &self.volume, &name).ok().map(|_| CatalogError::new(message))
+        delete_with_group(edit, &self.volume, &name).then(|| CatalogError::new(message))
     }
 
     /// The snapshot to delete so that a rollback can save the data that it replaces, and the message.
     fn beyond_limit(&self, record: &Volume) -> Option<(String, String)> {
-        let all = in_order(record, Some(&self.newest));
+        let all = in_order(record, &self.series, Some(&self.newest));
         let (name, _) = *all.first().filter(|(name, _)| all.len() > 1 || **name == self.newest)?;
         let volume = &self.volume;
         let message = format!(
@@ -138,7 +166,7 @@ impl SnapshotRetention {
     /// The snapshot to delete because the run has left too little room in a pool, and the message.
     fn beyond_room(&self, catalog: &Catalog, record: &Volume, change: &PoolChange) -> Option<(String, String)> {
         let (PoolChange { node, pool, before, after }, volume) = (change, &self.volume);
-        let mut stored = in_order(record, Some(&self.newest));
+        let mut stored = in_order(record, &self.series, Some(&self.newest));
         let count = stored.len();
         stored.retain(|(_, it)| it.parts.get(node).is_some_and(|part| part.disk.pool.as_ref() == Some(pool)));
         // Without a new snapshot in the pool, nothing would take the place of the deleted one.

@@ -13,7 +13,7 @@ use super::create::is_finished;
 use super::resync_snapshots::{RESYNC_PREFIX, check_snapshots_are_finished};
 use super::{
     CatalogError, DiskId, Edit, Failure, MountState, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, check_name,
-    copy_set, has_lost_disk, holder, is_in_sync, is_online,
+    copy_set, group_members, has_lost_disk, holder, is_in_sync, is_online,
 };
 use crate::state::timeline::StorageKind;
 use crate::state::{ClusterState, Incarnation};
@@ -178,6 +178,9 @@ pub fn delete_snapshot(edit: &mut Edit<'_>, volume: &str, name: &str) -> Result<
         edit.discard(node, disk.clone());
     }
     edit.event(StorageKind::SnapshotDeleted, volume, &node_list(&snapshot), name);
+    if !is_finished(&snapshot) {
+        abandon_group(edit, &snapshot, &format!("the snapshot {volume}@{name} was removed before it was finished"));
+    }
     Ok(snapshot)
 }
 
@@ -263,17 +266,35 @@ fn discard_part(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str, reason: 
     report_if_finished(edit, volume, id);
 }
 
-/// Removes an unfinished snapshot, and leaves the reason for the command that waits for it.
+/// Removes an unfinished snapshot and the others of its group.
 fn abandon(edit: &mut Edit<'_>, volume: &str, id: u64, reason: &str) {
-    let Some((name, _)) = find(edit, volume, id) else { return };
-    let Some(record) = edit.catalog.volumes.get_mut(volume) else { return };
-    let Some(snapshot) = record.snapshots.remove(&name) else { return };
+    if let Some(snapshot) = abandon_one(edit, volume, id, reason) {
+        abandon_group(edit, &snapshot, &format!("{volume}: {reason}"));
+    }
+}
+
+/// Removes the other snapshots in the group of one that has failed, unless a clone or a rollback already reads them.
+fn abandon_group(edit: &mut Edit<'_>, failed: &Snapshot, reason: &str) {
+    let members = group_members(&edit.catalog, failed).into_iter();
+    let unread: Vec<_> =
+        members.filter(|(_, it)| edit.catalog.reader_of(it).is_none()).map(|(volume, it)| (volume, it.id)).collect();
+    for (volume, id) in unread {
+        abandon_one(edit, &volume, id, reason);
+    }
+}
+
+/// Removes a snapshot, and leaves the reason for the command that waits for it.
+fn abandon_one(edit: &mut Edit<'_>, volume: &str, id: u64, reason: &str) -> Option<Snapshot> {
+    let (name, _) = find(edit, volume, id)?;
+    let record = edit.catalog.volumes.get_mut(volume)?;
+    let snapshot = record.snapshots.remove(&name)?;
     let reason = format!("cannot create the snapshot {volume}@{name}: {reason}");
     record.failure = Some(Failure { operation: id, reason: reason.clone() });
     edit.event(StorageKind::SnapshotFailed, volume, &node_list(&snapshot), &reason);
-    for (node, part) in snapshot.parts {
-        edit.discard(&node, part.disk);
+    for (node, disk) in snapshot.disks() {
+        edit.discard(node, disk.clone());
     }
+    Some(snapshot)
 }
 
 fn report_if_finished(edit: &mut Edit<'_>, volume: &str, id: u64) {

@@ -153,7 +153,10 @@ fn add_views(change: &mut Change, state: &ClusterState, action: &Action) {
             change.snapshot = volume.snapshots.iter().find(|it| it.name == own.snapshot).cloned()
         }
         Action::ExportVolume(own) => change.export = volume.exports.iter().find(|it| it.client == own.client).cloned(),
-        Action::SetSchedule(own) => change.schedule = volume.schedules.iter().find(|it| it.job == own.job).cloned(),
+        Action::SetSchedule(own) => {
+            let label = super::schedule::id(own.job, own.name.as_deref()).to_string();
+            change.schedule = volume.schedules.iter().find(|it| it.label() == label).cloned();
+        }
         _ => {}
     }
 }

@@ -147,7 +147,14 @@ fn accept_existing(
             (volume.copies.is_empty(), false)
         }
         Action::CreateSnapshot(request) => match volume.snapshots.get(&request.snapshot).filter(|it| !it.is_lost()) {
-            Some(it) => (it.state != SnapshotState::Taken || it.parts.values().any(|part| !part.is_ready), false),
+            Some(own) => {
+                let group = catalog::group_members(state.catalog(), own);
+                if !request.with.iter().all(|wanted| group.iter().any(|(name, _)| name == wanted)) {
+                    return Err(error.with_kind(ErrorKind::Conflict));
+                }
+                let mut all = group.into_iter().map(|(_, it)| it).chain([own]);
+                (all.any(|it| it.state != SnapshotState::Taken || it.parts.values().any(|part| !part.is_ready)), false)
+            }
             None => return Err(error.with_kind(ErrorKind::Conflict)),
         },
         Action::AddCopy(request) => {

@@ -1,37 +1,37 @@
 //! The commands `schedule create` and `schedule delete`.
 
 use super::context::Context;
-use crate::api::Note;
 use crate::api::action::{DeleteSchedule, SetSchedule};
-use crate::cluster::catalog::{self, CatalogError, Edit, Goal};
+use crate::api::view::Job;
+use crate::api::{Note, build};
+use crate::cluster::catalog::{self, CatalogError, Edit, Goal, ScheduleId, ScheduleSettings};
 use crate::cluster::state::ClusterState;
+use crate::cluster::status::Timestamp;
 use crate::daemon::storage::schedules::check_directory_on_copies;
-use crate::io::{clock, date};
+use crate::io::date;
 use crate::released::stored_job;
 
 /// Creates a schedule or changes the given settings. With `if-not-exists`, an existing one stays as it is.
 pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSchedule) -> Result<(), CatalogError> {
-    let SetSchedule { volume, job, every_seconds, keep, directory, .. } = request.clone();
-    let wanted = |state: &ClusterState| {
-        let stored = state.catalog().volume(&volume)?;
-        match stored.schedules.get(&stored_job(job)).filter(|_| context.options.if_not_exists) {
-            Some(existing) => Ok(existing.clone()),
-            None => catalog::changed_schedule(stored, stored_job(job), every_seconds, keep, directory.clone()),
-        }
+    let SetSchedule {
+        volume, every_seconds, at, keep, directory, with, recipients, stall_seconds, from_snapshot, ..
+    } = request.clone();
+    let settings =
+        build!(ScheduleSettings { every_seconds, at, keep, directory, with, recipients, stall_seconds, from_snapshot });
+    let id = id(request.job, request.name.as_deref());
+    let plan = |edit: &mut Edit<'_>| match edit.catalog.volume(&volume)?.schedule(&id).cloned() {
+        Some(existing) if context.options.if_not_exists => Ok((true, existing)),
+        old => catalog::change_schedule(edit, &volume, &id, &settings).map(|new| (old.is_some(), new)),
     };
-    let interval = wanted(state)?.every_seconds;
-    if let Some(directory) = &directory {
+    // Bad input is refused before any node is asked.
+    plan(&mut Edit::new(state, Timestamp::default(), 0))?;
+    if let Some(directory) = &settings.directory {
         check_directory_on_copies(&*context.manager().await?, &volume, directory).await?;
     }
-    let plan = |edit: &mut Edit<'_>| {
-        let schedule = wanted(edit.state)?;
-        catalog::set_schedule(edit, &volume, stored_job(job), &schedule)
-    };
-    let existed = context.commit(Goal::Saved, plan).await?;
+    let (existed, schedule) = context.commit(Goal::Saved, plan).await?;
+    let job = id.to_string();
     context.note(match (existed, context.has_changed()) {
-        (false, _) => {
-            Note::ScheduleCreated { volume, job, first_run: date::date(clock::time_of_day().as_secs() + interval) }
-        }
+        (false, _) => Note::ScheduleCreated { volume, job, first_run: date::date(catalog::next_start(&schedule).0) },
         (true, true) => Note::ScheduleChanged { volume, job },
         (true, false) => Note::ScheduleUnchanged { volume, job },
     });
@@ -39,8 +39,12 @@ pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSc
 }
 
 pub(super) async fn delete(context: &Context, request: &DeleteSchedule) -> Result<(), CatalogError> {
-    let DeleteSchedule { volume, job, .. } = request.clone();
-    context.commit(Goal::Saved, |edit| catalog::delete_schedule(edit, &volume, stored_job(job))).await?;
-    context.note(Note::ScheduleDeleted { volume, job });
+    let (volume, id) = (request.volume.clone(), id(request.job, request.name.as_deref()));
+    context.commit(Goal::Saved, |edit| catalog::remove_schedule(edit, &volume, &id)).await?;
+    context.note(Note::ScheduleDeleted { volume, job: id.to_string() });
     Ok(())
+}
+
+pub(super) fn id(job: Job, name: Option<&str>) -> ScheduleId {
+    ScheduleId::new(stored_job(job), name)
 }

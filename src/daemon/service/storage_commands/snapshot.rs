@@ -8,15 +8,22 @@ use crate::daemon::storage::snapshots::{update_exports, wait_until_finished};
 
 /// Takes a snapshot, and returns when each node that has it exports it.
 pub(super) async fn create(context: &Context, request: &CreateSnapshot) -> Result<(), CatalogError> {
-    let CreateSnapshot { volume, snapshot: name, labels, .. } = request;
+    let CreateSnapshot { volume, snapshot: name, labels, with, .. } = request;
     let plan = |edit: &mut Edit<'_>| {
-        let id = catalog::request_snapshot(edit, volume, name, false)?;
-        catalog::change_labels(edit, volume, Some(name), labels).map(|()| id)
+        let ids = catalog::request_snapshots(edit, volume, with, name, None)?;
+        ids.iter().try_for_each(|(volume, _)| catalog::change_labels(edit, volume, Some(name), labels))?;
+        Ok(ids)
     };
-    let id = context.commit(Goal::SnapshotReady, plan).await?;
+    for (volume, id) in context.commit(Goal::SnapshotReady, plan).await? {
+        wait_for_exports(context, &volume, name, id).await?;
+    }
+    Ok(())
+}
+
+async fn wait_for_exports(context: &Context, volume: &str, name: &str, id: u64) -> Result<(), CatalogError> {
     let (state, snapshot) = wait_until_finished(&context.node, (volume, name, id), &context.out).await?;
     let manager = context.manager().await?;
-    context.note(Note::SnapshotCreated { volume: volume.clone(), snapshot: name.clone() });
+    context.note(Note::SnapshotCreated { volume: volume.into(), snapshot: name.into() });
     for node in state.catalog().volume(volume)?.copies.keys().cloned() {
         if !snapshot.parts.contains_key(&node) && catalog::is_asynchronous(&state, volume, &node) {
             context.note(Note::SnapshotSkipsAsynchronousCopy { node });

@@ -287,7 +287,7 @@ impl<'a> Run<'a> {
 
     async fn roll_back(&self, snapshot: &str, is_forced: bool) -> Outcome {
         let (name, before) = (self.waiter.name, &self.waiter.before);
-        if before.catalog().volume(name)?.schedules.contains_key(&catalog::JobKind::Snapshot) {
+        if catalog::snapshot_schedules_of(before.catalog(), name).next().is_some() {
             // A rollback that is refused for its users must not cancel a scheduled snapshot.
             users::check(self.waiter.node, name, users::Action::Rollback, is_forced).await?;
             crate::daemon::storage::schedules::yield_to_rollback(self.waiter.node, name, snapshot).await?;

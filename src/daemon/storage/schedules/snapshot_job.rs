@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::catalog::{self, JobKind, PoolChange, SnapshotRetention, Volume};
+use crate::cluster::catalog::{self, PoolChange, Schedule, ScheduleId, SnapshotRetention, Volume};
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
 use crate::daemon::host::error::RequestError;
@@ -19,19 +19,33 @@ use crate::manager::Manager;
 /// How long the nodes may take to free the disks of deleted snapshots.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Performs the run that was claimed at `start`, and returns the name of its snapshot.
-pub(super) async fn run(node: &Arc<Node>, volume: &str, start: Timestamp) -> Result<String, RequestError> {
+/// Performs the claimed run of a schedule of `owner`, and returns the name of its snapshot.
+pub(super) async fn run(
+    node: &Arc<Node>,
+    owner: &str,
+    id: &ScheduleId,
+    schedule: &Schedule,
+) -> Result<String, RequestError> {
     let manager = membership::manager(node).await?;
     let state = manager.consensus().latest();
-    let record = state.catalog().volume(volume)?;
-    let name = snapshot_name(record, start);
-    let retention = SnapshotRetention::new(volume, record, &name);
-    let pools = measure_before(&manager, record).await;
+    let mut volumes = vec![(owner, state.catalog().volume(owner)?)];
+    for volume in &schedule.with {
+        volumes.push((volume.as_str(), state.catalog().volume(volume)?));
+    }
+    let name = snapshot_name(&volumes, id, schedule.last_start.unwrap_or_default());
+    let mut retentions = Vec::new();
+    for (volume, record) in volumes {
+        let retention = SnapshotRetention::new(volume, record, id.series(owner, volume), &name);
+        retentions.push((volume, retention, measure_before(&manager, record).await));
+    }
     drop(manager);
-    let created = snapshots::create_scheduled(node, volume, &name).await;
+    let mut result = snapshots::create_scheduled(node, owner, &schedule.with, &name, id).await;
     // This also runs after a failure, because a lowered `--keep` may be what makes room.
-    let deleted = delete_old_snapshots(node, volume, &retention, &pools).await;
-    created.and(deleted).map(|()| name)
+    let names: Vec<&str> = retentions.iter().map(|it| it.0).collect();
+    for (_, retention, pools) in &retentions {
+        result = result.and(delete_old_snapshots(node, &names, retention, pools).await);
+    }
+    result.map(|()| name)
 }
 
 /// Prepares a rollback to `snapshot`: cancels a scheduled snapshot that is being taken, and waits until its run
@@ -61,16 +75,17 @@ pub(in crate::daemon) async fn yield_to_rollback(
 }
 
 fn running_since(state: &ClusterState, volume: &str) -> Option<Timestamp> {
-    let schedule = state.catalog().volumes.get(volume)?.schedules.get(&JobKind::Snapshot)?;
-    catalog::claimed_by(state, schedule).and(schedule.last_start)
+    catalog::snapshot_schedules_of(state.catalog(), volume)
+        .find_map(|(.., it)| catalog::claimed_by(state, it).and(it.last_start))
 }
 
-/// Returns `auto-YYYYMMDD-HHMMSS` in UTC, with a number appended if a clock that was set back has used that name.
-fn snapshot_name(record: &Volume, start: Timestamp) -> String {
+/// Returns `auto-[NAME-]YYYYMMDD-HHMMSS` in UTC, with a number appended if one of the volumes has used that name.
+fn snapshot_name(volumes: &[(&str, &Volume)], id: &ScheduleId, start: Timestamp) -> String {
+    let prefix = id.name.as_ref().map_or_else(|| "auto".to_owned(), |name| format!("auto-{name}"));
     let digits: String = date::date(start.0).chars().filter(char::is_ascii_digit).collect();
-    let plain = format!("auto-{}-{}", &digits[..8], &digits[8..]);
+    let plain = format!("{prefix}-{}-{}", &digits[..8], &digits[8..]);
     let (mut name, mut number) = (plain.clone(), 1);
-    while record.snapshots.contains_key(&name) {
+    while volumes.iter().any(|(_, record)| record.snapshots.contains_key(&name)) {
         number += 1;
         name = format!("{plain}-{number}");
     }
@@ -80,7 +95,7 @@ fn snapshot_name(record: &Volume, start: Timestamp) -> String {
 /// Fails if it has deleted more than `--keep` asks for, so that the operator learns of the shorter history.
 async fn delete_old_snapshots(
     node: &Node,
-    volume: &str,
+    volumes: &[&str],
     retention: &SnapshotRetention,
     pools: &[PoolChange],
 ) -> Result<(), RequestError> {
@@ -98,9 +113,9 @@ async fn delete_old_snapshots(
     drop(manager);
     let mut result = Ok(());
     loop {
-        wait_for_removals(node, volume).await?;
+        wait_for_removals(node, volumes).await?;
         let manager = membership::manager(node).await?;
-        let pools = measure_after(&manager, volume, pools).await;
+        let pools = measure_after(&manager, volumes, pools).await;
         match manager.update_catalog(|edit| Ok(retention.make_room(edit, &pools))).await? {
             Some(reason) => result = Err(reason.into()),
             None => return result,
@@ -125,10 +140,10 @@ async fn measure_before(manager: &Manager, record: &Volume) -> Vec<PoolChange> {
 }
 
 /// Measures the pools again. A node that still has a disk to free is left out, because its pool would seem too full.
-async fn measure_after(manager: &Manager, volume: &str, earlier: &[PoolChange]) -> Vec<PoolChange> {
+async fn measure_after(manager: &Manager, volumes: &[&str], earlier: &[PoolChange]) -> Vec<PoolChange> {
     let (state, mut all) = (manager.consensus().latest(), Vec::new());
     for change in earlier {
-        if !is_removing(&state, volume, &change.node)
+        if !is_removing(&state, volumes, &change.node)
             && let Ok(usage) = pools::usage_on(manager, &change.node, &change.pool).await
         {
             let mut change = change.clone();
@@ -139,15 +154,15 @@ async fn measure_after(manager: &Manager, volume: &str, earlier: &[PoolChange]) 
     all
 }
 
-fn is_removing(state: &ClusterState, volume: &str, node: &str) -> bool {
-    state.catalog().tombstones.values().any(|it| it.node == node && it.disk.volume == volume)
+fn is_removing(state: &ClusterState, volumes: &[&str], node: &str) -> bool {
+    state.catalog().tombstones.values().any(|it| it.node == node && volumes.contains(&it.disk.volume.as_str()))
 }
 
-/// Waits until the online nodes have freed the deleted disks of a volume, or until the timeout.
-async fn wait_for_removals(node: &Node, volume: &str) -> Result<(), RequestError> {
+/// Waits until the online nodes have freed the deleted disks of the volumes, or until the timeout.
+async fn wait_for_removals(node: &Node, volumes: &[&str]) -> Result<(), RequestError> {
     let mut states = membership::manager(node).await?.consensus().state();
     let is_done = |state: &Arc<ClusterState>| {
-        !state.members.keys().any(|node| catalog::is_online(state, node) && is_removing(state, volume, node))
+        !state.members.keys().any(|node| catalog::is_online(state, node) && is_removing(state, volumes, node))
     };
     let _ = tokio::time::timeout(REMOVAL_TIMEOUT, async { states.wait_for(is_done).await.is_ok() }).await;
     Ok(())
@@ -161,7 +176,7 @@ mod tests {
     fn scheduled_snapshot_is_named_after_its_start_in_utc() {
         let mut volume = Volume::default();
         for expected in ["auto-20000229-000007", "auto-20000229-000007-2", "auto-20000229-000007-3"] {
-            assert_eq!(snapshot_name(&volume, Timestamp(951_782_407)), expected);
+            assert_eq!(snapshot_name(&[("data", &volume)], &ScheduleId::default(), Timestamp(951_782_407)), expected);
             volume.snapshots.entry(expected.into()).or_default();
         }
     }

@@ -1,6 +1,7 @@
 //! The Primary's part of a snapshot: makes all copies equal and still, and has each node capture its own.
 //!
-//! Invariant: a peer's part counts only if the peer had every write when the capture began and ended.
+//! Invariants: a peer's part counts only if the peer had every write when the capture began and ended.
+//! In a group, no Primary resumes writes before all have paused, or else the whole group fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -9,18 +10,18 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::{Question, RETRY_DELAY, SnapshotError, TOPIC, commit, engine_reply, wait_for_state};
+use super::barrier::{Arrival, Stage};
+use super::freeze::VolumeMount;
+use super::{Question, RETRY_DELAY, SnapshotError, ask_online, commit, engine_reply, wait_for_state};
 use crate::cluster::catalog::{self, Capture, DiskId, Snapshot, SnapshotState};
 use crate::cluster::state::ClusterState;
 use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::daemon::host::crash_point::crash_point;
-use crate::daemon::host::member_calls;
 use crate::daemon::resources::running::RunningResource;
 use crate::daemon::storage::node::Node;
 use crate::engine::SnapshotRequest;
 use crate::io::task::boxed;
 use crate::manager::Manager;
-use crate::manager::agents::{FileSystemError, FreezeError, MountedFileSystem};
 use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// The resource resumes writes by itself after this time.
@@ -31,6 +32,12 @@ const CAPTURE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How long a node may take to flush its disk or to allocate its part.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long a Primary waits for the other volumes of a group to be flushed and prepared. Writes continue meanwhile.
+const GROUP_PREPARE_TIMEOUT: Duration = Duration::from_secs(480);
+
+/// How long a paused volume waits for the other volumes of its group to pause.
+const GROUP_PAUSE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How long a peer may take to confirm the writes that protocol A or B has already acknowledged.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -108,15 +115,8 @@ impl Coordinator {
     }
 
     async fn take(&self, snapshot: &Snapshot, version: u64) -> Result<Capture, SnapshotError> {
-        let running = self.wait_until_serving().await?;
-        let (run_dir, volume) = (self.node.run_dir(), &self.volume);
-        let state = self.manager.upgrade().map(|manager| manager.consensus().latest());
-        let is_attached =
-            state.is_some_and(|state| catalog::attachment(&state, volume).is_some_and(|it| it.device.is_some()));
-        let file_system = match is_attached {
-            true => MountedFileSystem::flush_attached(run_dir, volume).await?,
-            false => MountedFileSystem::find(run_dir, volume).await?,
-        };
+        let running = wait_until_serving(&self.node, &self.volume).await?;
+        let file_system = VolumeMount::find(&self.node, &self.volume).await?;
         if let Some(file_system) = &file_system {
             file_system.flush().await?;
         }
@@ -127,18 +127,15 @@ impl Coordinator {
             return Err(SnapshotError::OnNode { node, source: Box::new(reason) });
         }
         crash_point("snapshot:prepared");
+        self.wait_for_group(snapshot, Stage::Prepared, GROUP_PREPARE_TIMEOUT).await?;
 
         let began = Instant::now();
         let frozen = match &file_system {
-            Some(file_system) => match file_system.freeze().await {
-                // The device's user has frozen it, as backup programs do.
-                Err(FreezeError::Freeze(_, FileSystemError::System(libc::EBUSY))) if is_attached => None,
-                frozen => Some(frozen?),
-            },
+            Some(file_system) => Some(file_system.freeze().await?),
             None => None,
         };
         crash_point("snapshot:frozen");
-        let failures = self.capture_while_paused(&running, &mut parts).await;
+        let failures = self.capture_while_paused(snapshot, &running, &mut parts).await;
         // Thawing writes to the volume, so it comes after the pause.
         if let Some(frozen) = frozen {
             frozen.thaw().await?;
@@ -149,26 +146,23 @@ impl Coordinator {
         Ok(capture)
     }
 
-    async fn wait_until_serving(&self) -> Result<Arc<RunningResource>, SnapshotError> {
-        let deadline = Instant::now() + SERVING_TIMEOUT;
-        loop {
-            let running = self.node.find(&self.volume).ok_or(SnapshotError::NotRunning)?;
-            let status = running.status().await?;
-            let obstacle = match status.role {
-                Role::Primary if !status.suspended.any() => return Ok(running),
-                Role::Primary => SnapshotError::Suspended { volume: self.volume.clone() },
-                _ => SnapshotError::NotPrimary,
-            };
-            if Instant::now() >= deadline {
-                return Err(obstacle);
-            }
-            sleep(10 * POLL_INTERVAL).await;
+    /// Waits until the Primaries of all volumes of the snapshot's group have reached `stage`, or one has failed.
+    async fn wait_for_group(&self, snapshot: &Snapshot, stage: Stage, limit: Duration) -> Result<(), SnapshotError> {
+        let Some(group) = &snapshot.group else { return Ok(()) };
+        let arrival =
+            Arrival { id: group.id, stage, party: self.volume.clone(), parties: group.volumes.clone(), limit };
+        let has_failed =
+            |state: &ClusterState| catalog::group_members(state.catalog(), snapshot).len() < group.volumes.len();
+        tokio::select! {
+            result = arrival.wait_on(&self.manager, &group.barrier_node) => result,
+            _ = wait_for_state(&self.manager, has_failed) => Err(SnapshotError::Cancelled),
         }
     }
 
     /// Returns the nodes whose parts are void, each with the reason.
     async fn capture_while_paused(
         &self,
+        snapshot: &Snapshot,
         running: &RunningResource,
         parts: &mut BTreeMap<String, DiskId>,
     ) -> Result<BTreeMap<String, String>, SnapshotError> {
@@ -177,7 +171,8 @@ impl Coordinator {
         running.request_snapshot(request)?;
         pause.await?;
         crash_point("snapshot:paused");
-        let failures = self.capture(running, parts).await;
+        let group = self.wait_for_group(snapshot, Stage::Paused, GROUP_PAUSE_TIMEOUT);
+        let failures = tokio::try_join!(group, self.capture(running, parts)).map(|((), failures)| failures);
         crash_point("snapshot:captured");
         let (callback, resumed) = engine_reply();
         running.request_snapshot(SnapshotRequest::ResumeWrites(callback))?;
@@ -189,13 +184,7 @@ impl Coordinator {
         running: &RunningResource,
         parts: &mut BTreeMap<String, DiskId>,
     ) -> Result<BTreeMap<String, String>, SnapshotError> {
-        let deadline = Instant::now() + CONFIRM_TIMEOUT;
-        let mut before = running.status().await?;
-        let is_awaited = |peer: &PeerStatus| parts.contains_key(&peer.name) && has_unconfirmed_writes(peer);
-        while before.peers.iter().any(is_awaited) && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-            before = running.status().await?;
-        }
+        let before = confirmed_status(running, |peer| parts.contains_key(peer)).await?;
         let mut failures = outdated_parts(&before, parts);
         parts.retain(|node, _| !failures.contains_key(node));
         let errors = self.ask_all(parts, |disk| Question::Capture { disk }, CAPTURE_TIMEOUT).await;
@@ -223,6 +212,40 @@ impl Coordinator {
     }
 }
 
+pub(super) async fn wait_until_serving(node: &Node, volume: &str) -> Result<Arc<RunningResource>, SnapshotError> {
+    let deadline = Instant::now() + SERVING_TIMEOUT;
+    loop {
+        let running = node.find(volume).ok_or(SnapshotError::NotRunning)?;
+        let status = running.status().await?;
+        let obstacle = match status.role {
+            Role::Primary if !status.suspended.any() => return Ok(running),
+            Role::Primary => SnapshotError::Suspended { volume: volume.into() },
+            _ => SnapshotError::NotPrimary,
+        };
+        if Instant::now() >= deadline {
+            return Err(obstacle);
+        }
+        sleep(10 * POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the status once the awaited peers have confirmed all writes, or have taken too long.
+pub(super) async fn confirmed_status(
+    running: &RunningResource,
+    is_awaited: impl Fn(&str) -> bool,
+) -> Result<ResourceStatus, SnapshotError> {
+    let deadline = Instant::now() + CONFIRM_TIMEOUT;
+    loop {
+        let status = running.status().await?;
+        if !status.peers.iter().any(|peer| is_awaited(&peer.name) && has_unconfirmed_writes(peer))
+            || Instant::now() >= deadline
+        {
+            return Ok(status);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Asks one node. A node that the cluster has declared lost does not keep writes paused until `limit`.
 async fn ask(
     manager: &Weak<Manager>,
@@ -231,10 +254,8 @@ async fn ask(
     question: &Question,
     limit: Duration,
 ) -> Result<(), SnapshotError> {
-    let running = manager.upgrade().ok_or(SnapshotError::ManagerStopped)?;
     tokio::select! {
-        reply = member_calls::ask(&running, node, TOPIC, question, limit) => reply.map_err(SnapshotError::Call),
-        _ = wait_for_state(manager, |state| !catalog::is_online(state, node)) => Err(SnapshotError::Offline { node: node.into() }),
+        reply = ask_online(manager, node, question, limit) => reply,
         _ = wait_for_state(manager, |state| catalog::has_lost_disk(state, volume, node)) => {
             Err(SnapshotError::DiskLost { node: node.into() })
         }
@@ -248,15 +269,19 @@ fn has_unconfirmed_writes(peer: &PeerStatus) -> bool {
 
 /// The nodes of `parts` whose disks may lack a write of this Primary, each with the reason.
 fn outdated_parts(status: &ResourceStatus, parts: &BTreeMap<String, DiskId>) -> BTreeMap<String, String> {
+    let outdated = parts.keys().filter(|node| !is_current(status, node));
+    outdated.map(|node| (node.clone(), SnapshotError::NotInSync { node: node.clone() }.to_string())).collect()
+}
+
+/// Whether the disk of `node` has every write of this Primary.
+pub(super) fn is_current(status: &ResourceStatus, node: &str) -> bool {
     let has_every_write = |peer: &PeerStatus| {
         use ConnectionState::{Connected, VerifyS, VerifyT};
         let is_equal = peer.volumes.iter().all(|it| it.peer_disk == DiskState::UpToDate && it.out_of_sync_kib == 0);
         matches!(peer.connection, Connected | VerifyS | VerifyT) && is_equal && !has_unconfirmed_writes(peer)
     };
-    let is_current = |node: &String| match *node == status.node_name {
+    match node == status.node_name {
         true => status.volumes.iter().all(|volume| volume.disk == DiskState::UpToDate),
-        false => status.peers.iter().any(|peer| peer.name == *node && has_every_write(peer)),
-    };
-    let outdated = parts.keys().filter(|node| !is_current(node));
-    outdated.map(|node| (node.clone(), format!("the copy on {node} was not in sync at that instant"))).collect()
+        false => status.peers.iter().any(|peer| peer.name == node && has_every_write(peer)),
+    }
 }

@@ -30,6 +30,10 @@ pub(in crate::daemon) enum SnapshotError {
     Suspended { volume: String },
     #[error("the disk is not UpToDate")]
     NotUpToDate,
+    #[error("{names} did not become ready within {seconds} seconds")]
+    Late { names: String, seconds: u64 },
+    #[error("the copy on {node} was not in sync at that instant")]
+    NotInSync { node: String },
     #[error("{node} went offline")]
     Offline { node: String },
     #[error("{node} lost its disk before the snapshot was finished")]

@@ -10,11 +10,13 @@
 //!
 //! Not here: the decisions (`cluster::catalog`), and rollback and clone, which are operations on a volume.
 
+mod barrier;
 mod chunk;
 mod coordinator;
 mod error;
 mod exports;
 mod fetch;
+mod freeze;
 mod part;
 mod reconciler;
 mod resync;
@@ -25,10 +27,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::node::Node;
+use super::turns::Turns;
 use crate::cluster::catalog::{self, DiskId, Edit};
 use crate::cluster::state::ClusterState;
 use crate::daemon::host::member_calls;
@@ -39,6 +43,7 @@ use crate::manager::consensus::MemberCall;
 
 pub(in crate::daemon) use self::error::SnapshotError;
 pub(in crate::daemon) use self::fetch::Download;
+pub(in crate::daemon) use self::freeze::BackupFreeze;
 pub(in crate::daemon) use self::resync::{perform_resync_handler, resync_hook, resync_problem};
 pub(in crate::daemon) use self::transfer::TransferError;
 pub(in crate::daemon) use self::wait::{create_scheduled, update_exports, wait_until_finished};
@@ -55,6 +60,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// This daemon's work on snapshots.
 #[derive(Debug, Default)]
 pub(in crate::daemon) struct Snapshots {
+    barriers: barrier::Barriers,
+    /// Held while a file system is frozen, by volume.
+    freeze_turns: Turns,
     /// The parts that a task is building here.
     parts: Mutex<BTreeMap<DiskId, part::PartEntry>>,
     /// Why the snapshot before a resync has failed, by volume.
@@ -64,7 +72,7 @@ pub(in crate::daemon) struct Snapshots {
     /// The progress of the snapshot that is being copied to this node, by volume.
     transfer_percents: Mutex<BTreeMap<String, u8>>,
     /// Held during a transfer, by pool.
-    transfer_turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    transfer_turns: Turns,
     /// Held while a list of exports is read from the state and sent to a resource.
     export_turn: Mutex<()>,
 }
@@ -77,6 +85,10 @@ pub(in crate::daemon) enum Question {
     Prepare { volume: String, disk: DiskId, version: u64 },
     /// Writes are paused: keep the data as it is.
     Capture { disk: DiskId },
+    /// The reply comes when all parties have arrived at the barrier.
+    Arrive(barrier::Arrival),
+    /// Freeze the file system until `node` has created a checkpoint. The reply says whether it was frozen.
+    Freeze { volume: String, node: String, id: u64 },
     /// The reply is the number of bytes copied.
     Progress { disk: DiskId },
     /// Update the exports. The reply is their URIs by snapshot name.
@@ -115,6 +127,8 @@ pub(in crate::daemon) fn serve_call(node: Arc<Node>, question: Question, call: M
     match question {
         Question::Prepare { volume, disk, version } => _ = spawn(part::build(node, volume, disk, version, call)),
         Question::Capture { disk } => part::capture(&node, disk, call),
+        Question::Arrive(arrival) => _ = spawn(barrier::serve(node, arrival, call)),
+        Question::Freeze { volume, node: reader, id } => _ = spawn(freeze::serve(node, volume, reader, id, call)),
         Question::Progress { disk } => member_calls::reply(call, Ok(part::copied_bytes(&node, disk))),
         Question::Read { volume, disk, offset } => transfer::serve(node, volume, disk, offset, call),
         Question::Export { volume, version } => {
@@ -168,6 +182,20 @@ async fn wait_for_state(
     let mut states = manager.upgrade()?.consensus().state();
     let state = states.wait_for(move |state| condition(state)).await.ok()?;
     Some(Arc::clone(&state))
+}
+
+/// Asks one node, and stops waiting when the cluster declares it lost.
+async fn ask_online<R: DeserializeOwned>(
+    manager: &Weak<Manager>,
+    node: &str,
+    question: &Question,
+    limit: Duration,
+) -> Result<R, SnapshotError> {
+    let running = manager.upgrade().ok_or(SnapshotError::ManagerStopped)?;
+    tokio::select! {
+        reply = member_calls::ask(&running, node, TOPIC, question, limit) => reply.map_err(SnapshotError::Call),
+        _ = wait_for_state(manager, |state| !catalog::is_online(state, node)) => Err(SnapshotError::Offline { node: node.into() }),
+    }
 }
 
 /// Returns this node's manager and its state, once the catalog has at least `version`.

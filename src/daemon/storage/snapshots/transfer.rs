@@ -98,9 +98,8 @@ impl Transfer<'_> {
     /// Builds the disk and records it. A pool takes one transfer at a time.
     pub(super) async fn run(&self) -> Result<(), TransferError> {
         let pool = self.disk.pool.clone().unwrap_or_default();
-        let turn = Arc::clone(lock(&self.node.snapshots.transfer_turns).entry(pool).or_default());
         let build = async {
-            let _turn = turn.lock().await;
+            let _turn = self.node.snapshots.transfer_turns.take(&pool).await;
             self.build().await
         };
         self.set_percent(0);

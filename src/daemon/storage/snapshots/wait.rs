@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{CATCH_UP_TIMEOUT, Question, SnapshotError, TOPIC};
 use crate::api::ErrorKind;
-use crate::cluster::catalog::{self, CatalogError, Snapshot, SnapshotState};
+use crate::cluster::catalog::{self, CatalogError, ScheduleId, Snapshot, SnapshotState};
 use crate::cluster::state::ClusterState;
 use crate::control::Response;
 use crate::daemon::host::crash_point::crash_point;
@@ -24,12 +24,20 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Takes a snapshot for a schedule.
-pub(in crate::daemon) async fn create_scheduled(node: &Node, volume: &str, name: &str) -> Result<(), RequestError> {
-    let id = membership::manager(node)
+pub(in crate::daemon) async fn create_scheduled(
+    node: &Node,
+    volume: &str,
+    with: &[String],
+    name: &str,
+    schedule: &ScheduleId,
+) -> Result<(), RequestError> {
+    let ids = membership::manager(node)
         .await?
-        .update_catalog(|edit| catalog::request_snapshot(edit, volume, name, true))
+        .update_catalog(|edit| catalog::request_snapshots(edit, volume, with, name, Some(schedule)))
         .await?;
-    wait_until_finished(node, (volume, name, id), &ReplySink::discarding()).await?;
+    for (volume, id) in ids {
+        wait_until_finished(node, (&volume, name, id), &ReplySink::discarding()).await?;
+    }
     Ok(())
 }
 

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::catalog::{GrantChange, Operation};
+use crate::catalog::{
+    CatalogError, GrantChange, Operation, ScheduleSettings, SnapshotPart, SnapshotRetention, SnapshotState, Volume,
+    VolumeCopy, change_schedule, new_schedule, remove_schedule, set_schedule,
+};
 use crate::grants::{GrantEntry, Grantee};
 use crate::state::{Entry, LeaderId, Member, MemberKind};
 
@@ -80,15 +83,18 @@ fn run_of_a_restarted_daemon_moves_to_the_primary_and_its_late_result_is_ignored
 }
 
 #[test]
-fn jobs_wait_for_operations_for_each_other_and_for_a_peer() {
+fn jobs_wait_for_operations_and_for_a_peer_but_not_for_a_backup() {
     let mut state = cluster(&[JobKind::Snapshot, JobKind::Backup, JobKind::Verify]);
     change(&mut state, 1050, |edit| edit.volume("data").unwrap().operation = Some(Operation::default()));
     assert_eq!(next(&state, "b", 1100), None);
     change(&mut state, 1050, |edit| edit.volume("data").unwrap().operation = None);
     claim_on_all(&mut state, 1100);
-    assert_eq!(next(&state, "b", 1100), Some((1100, JobKind::Verify)));
+    for job in [JobKind::Backup, JobKind::Verify] {
+        assert_eq!(next(&state, "b", 1100), Some((1100, job)));
+        claim_on_all(&mut state, 1100);
+    }
     change(&mut state, 1300, |edit| finish_job(edit, "data", JobKind::Snapshot, "b", &Ok(String::new())));
-    assert_eq!(next(&state, "b", 1300), Some((1100, JobKind::Backup)));
+    assert_eq!(next(&state, "b", 1300), Some((1200, JobKind::Snapshot)));
 
     let mut state = cluster(&[JobKind::Verify]);
     state.status.nodes.get_mut("b").unwrap().is_member = false;
@@ -113,15 +119,122 @@ fn schedule_created_while_the_clock_was_ahead_runs_after_the_correction() {
     assert_eq!(next(&state, "b", 51), Some((100, JobKind::Snapshot)));
 }
 
+/// Runs `schedule create data JOB --name NAME`. A refused change is not committed.
+fn set(
+    state: &mut ClusterState,
+    job: JobKind,
+    name: &str,
+    fill: impl FnOnce(&mut ScheduleSettings),
+) -> Result<Schedule, CatalogError> {
+    let (mut settings, mut result) = (ScheduleSettings::default(), None);
+    fill(&mut settings);
+    change(state, CREATED, |edit| {
+        result = Some(change_schedule(edit, "data", &ScheduleId::new(job, Some(name)), &settings))
+    });
+    result.unwrap()
+}
+
 #[test]
-fn changing_one_setting_keeps_the_others() {
-    let backup = |every, keep, to: &str| new_schedule(JobKind::Backup, every, Some(keep), Some(to.into()));
-    let volume = Volume { schedules: [(JobKind::Backup, backup(60, 7, "/a").unwrap())].into(), ..Volume::default() };
-    let changed = |every, keep, to| changed_schedule(&volume, JobKind::Backup, every, keep, to);
-    assert_eq!(changed(Some(5), None, None), backup(5, 7, "/a"));
-    assert_eq!(changed(None, Some(9), None), backup(60, 9, "/a"));
-    assert_eq!(changed(None, None, Some("/b".into())), backup(60, 7, "/b"));
-    assert!(changed_schedule(&volume, JobKind::Snapshot, None, Some(9), None).unwrap_err().is_usage);
+fn changing_one_setting_keeps_the_others_and_only_new_settings_raise_the_level() {
+    let mut state = cluster(&[JobKind::Backup]);
+    let mut changed = |every, keep, to: Option<&str>| {
+        let given = (every, keep, to.map(str::to_owned));
+        let new = set(&mut state, JobKind::Backup, "default", |it| (it.every_seconds, it.keep, it.directory) = given)
+            .unwrap();
+        (new.every_seconds, new.keep.unwrap(), new.directory.unwrap(), state.required_level() >= 3)
+    };
+    changed(Some(60), Some(7), Some("/a"));
+    assert_eq!(changed(Some(5), None, None), (5, 7, "/a".into(), false));
+    assert_eq!(changed(None, Some(9), None), (5, 9, "/a".into(), false));
+    assert_eq!(changed(None, None, Some("s3://b")), (5, 9, "s3://b".into(), true));
+    assert!(set(&mut state, JobKind::Snapshot, "default", |it| it.keep = Some(9)).unwrap_err().is_usage);
+}
+
+#[test]
+fn runs_keep_their_time_of_day_after_a_late_start() {
+    const HOUR: u64 = 3600;
+    // The schedule is created at 05:00, and runs at 02:00. All values are hours.
+    for (every, last, expected) in
+        [(24, None, 26), (24, Some(31), 50), (6, None, 8), (168, None, 26), (168, Some(99), 194)]
+    {
+        let (created, last_start) = (Timestamp(5 * HOUR), last.map(|hours: u64| Timestamp(hours * HOUR)));
+        let schedule = Schedule {
+            every_seconds: every * HOUR,
+            at_seconds: Some(7200),
+            created,
+            last_start,
+            ..Schedule::default()
+        };
+        assert_eq!(next_start(&schedule).0, expected * HOUR, "every {every}, last {last:?}");
+    }
+}
+
+#[test]
+fn snapshot_schedules_that_are_due_together_run_in_turn() {
+    let (mut state, daily) = (cluster(&[JobKind::Snapshot]), ScheduleId::new(JobKind::Snapshot, Some("daily")));
+    set(&mut state, JobKind::Snapshot, "daily", |it| it.every_seconds = Some(100)).unwrap();
+    claim_on_all(&mut state, 1100);
+    assert_eq!(next(&state, "b", 1100), None);
+    change(&mut state, 1250, |edit| finish_job(edit, "data", JobKind::Snapshot, "b", &Ok(String::new())));
+    assert_eq!(next_run(&state, "data", "b", Timestamp(1250)), Some((Timestamp(1100), daily.clone())));
+    change(&mut state, 1250, |edit| remove_schedule(edit, "data", &daily).unwrap());
+    assert!(state.catalog().volumes["data"].named_schedules.is_empty());
+}
+
+#[test]
+fn schedule_that_conflicts_with_another_or_with_its_job_is_refused() {
+    let mut state = cluster(&[JobKind::Snapshot, JobKind::Backup]);
+    set(&mut state, JobKind::Snapshot, "default", |it| it.keep = Some(40)).unwrap();
+    set(&mut state, JobKind::Backup, "default", |it| it.directory = Some("/a".into())).unwrap();
+    let mut check = |job, fill: fn(&mut ScheduleSettings), expected: &str| {
+        let error = set(&mut state, job, "daily", |it| {
+            it.at = Some("02:00".into());
+            fill(it);
+        });
+        assert!(error.as_ref().is_err_and(|it| it.message.contains(expected)), "{expected}: {error:?}");
+    };
+    check(JobKind::Snapshot, |_| (), "would keep 64 snapshots");
+    check(JobKind::Snapshot, |it| it.with = vec!["data".into()], "named twice");
+    check(JobKind::Snapshot, |it| it.with = vec!["log".into()], "no volume");
+    check(JobKind::Backup, |it| it.directory = Some("/a/".into()), "already writes to");
+    check(JobKind::Backup, |it| (it.directory, it.from_snapshot) = (Some("/b".into()), Some("x".into())), "named x");
+    check(JobKind::Verify, |it| it.every_seconds = Some(5 * 3600), "divides a day");
+    check(JobKind::Verify, |it| it.stall_seconds = Some(60), "only to backups");
+}
+
+#[test]
+fn backup_from_a_snapshot_waits_for_a_new_one_runs_on_its_node_and_keeps_it_from_expiring() {
+    let mut state = cluster(&[JobKind::Snapshot, JobKind::Backup]);
+    set(&mut state, JobKind::Snapshot, "default", |it| it.keep = Some(1)).unwrap();
+    set(&mut state, JobKind::Backup, "default", |it| {
+        (it.directory, it.from_snapshot) = (Some("/a".into()), Some("default".into()))
+    })
+    .unwrap();
+    let end_snapshot_run = |state: &mut ClusterState, id: u64| {
+        change(state, 1100, |edit| {
+            let parts = [("a".into(), SnapshotPart { is_ready: true, ..SnapshotPart::default() })].into();
+            let (volume, name, state) = (edit.volume("data").unwrap(), format!("s{id}"), SnapshotState::Taken);
+            volume.copies.insert("a".into(), VolumeCopy::default());
+            volume.snapshots.insert(
+                name.clone(),
+                Snapshot { id, sequence: id, state, parts, is_scheduled: true, ..Snapshot::default() },
+            );
+            SnapshotRetention::new("data", volume, Default::default(), &name).delete_expired(edit);
+            finish_job(edit, "data", JobKind::Snapshot, "b", &Ok(name));
+        });
+        state.catalog().volumes["data"].snapshots.values().map(|it| it.id).collect::<Vec<_>>()
+    };
+    end_snapshot_run(&mut state, 1);
+    claim_on_all(&mut state, 1101);
+    assert_eq!(next(&state, "a", 1101), None, "the snapshot of the same time comes first");
+    assert_eq!(end_snapshot_run(&mut state, 2), [2]);
+    claim_on_all(&mut state, 1102);
+    assert_eq!(claimed_by(&state, schedule(&state, JobKind::Backup)), Some("a"));
+    assert_eq!(end_snapshot_run(&mut state.clone(), 3), [2, 3]);
+    change(&mut state, 1103, |edit| finish_job(edit, "data", JobKind::Backup, "a", &Ok(String::new())));
+    claim_on_all(&mut state, 1200);
+    change(&mut state, 1201, |edit| finish_job(edit, "data", JobKind::Snapshot, "b", &Err("full".into())));
+    assert_eq!(next(&state, "a", 1201), None, "a snapshot is backed up once");
 }
 
 #[test]

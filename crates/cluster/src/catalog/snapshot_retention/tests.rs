@@ -1,7 +1,7 @@
 //! Tests which scheduled snapshots a run deletes.
 
 use super::*;
-use crate::catalog::{Disk, Schedule, SnapshotPart, SnapshotState, VolumeCopy};
+use crate::catalog::{Disk, JobKind, Schedule, SnapshotPart, SnapshotState, VolumeCopy};
 use crate::state::ClusterState;
 use crate::status::Timestamp;
 
@@ -25,7 +25,7 @@ fn after_run(state: &ClusterState, old: u64, keep: u32) -> (Edit<'_>, SnapshotRe
     volume.schedules.insert(JobKind::Snapshot, Schedule { keep: Some(keep), ..Schedule::default() });
     volume.snapshots.insert("mine".into(), snapshot(0, 0, false));
     volume.snapshots.extend((1..=old).map(|number| (format!("s{number}"), snapshot(9000 + number, 0, true))));
-    let retention = SnapshotRetention::new("data", &volume, "new");
+    let retention = SnapshotRetention::new("data", &volume, SnapshotSeries::default(), "new");
     volume.snapshots.insert("new".into(), snapshot(100, 0, true));
     let mut edit = Edit::new(state, Timestamp(100), 1);
     edit.catalog.volumes.insert("data".into(), volume);

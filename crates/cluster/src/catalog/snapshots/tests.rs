@@ -1,14 +1,14 @@
 //! Tests of the decisions about snapshots, on a volume with two copies.
 
 use super::*;
-use crate::catalog::{GrantChange, Volume, VolumeCopy};
+use crate::catalog::{GrantChange, Volume, VolumeCopy, request_snapshots};
 use crate::grants::{GrantEntry, Grantee};
 use crate::state::{LeaderId, Member, MemberKind};
 use crate::status::{NodeStatus, Timestamp};
 
 const NODES: [&str; 2] = ["alpha", "bravo"];
 
-/// Returns a state in which alpha serves `data`.
+/// Returns a state in which alpha serves `data` and `log`.
 fn served_volume() -> ClusterState {
     let (mut state, incarnation) = (ClusterState::default(), Incarnation::default());
     let mut volume = Volume { size: 1 << 20, pool: "default".into(), ..Volume::default() };
@@ -20,12 +20,15 @@ fn served_volume() -> ClusterState {
         state.status.nodes.insert(node.into(), NodeStatus { is_member: true, ..NodeStatus::default() });
         volume.copies.insert(node.into(), VolumeCopy::default());
     }
-    state.grants.catalog_mut().volumes.insert("data".into(), volume);
-    let seed = GrantChange::Seed { nodes: NODES.map(str::to_owned).into(), generation: 0x100 };
-    state.grants.change("data", &seed, |_| Some(incarnation));
-    let (grantee, after) = (Grantee { node: "alpha".into(), incarnation }, state.grants.record("data").unwrap().epoch);
-    let grant = GrantEntry::Grant { grantee, after, generations: [(0, 0x200)].into(), judged: None };
-    state.grants.apply(LeaderId::default(), "data", &grant, |_| Some(incarnation)).unwrap();
+    for name in ["data", "log"] {
+        state.grants.catalog_mut().volumes.insert(name.into(), volume.clone());
+        let seed = GrantChange::Seed { nodes: NODES.map(str::to_owned).into(), generation: 0x100 };
+        state.grants.change(name, &seed, |_| Some(incarnation));
+        let (grantee, after) =
+            (Grantee { node: "alpha".into(), incarnation }, state.grants.record(name).unwrap().epoch);
+        let grant = GrantEntry::Grant { grantee, after, generations: [(0, 0x200)].into(), judged: None };
+        state.grants.apply(LeaderId::default(), name, &grant, |_| Some(incarnation)).unwrap();
+    }
     state
 }
 
@@ -139,4 +142,22 @@ fn refused_request_changes_nothing() {
     begin(&mut state);
     check(state.clone(), "data", "one", "already exists");
     check(state, "data", "two", "busy with `shimai snapshot create`");
+}
+
+#[test]
+fn failure_or_deletion_of_an_unfinished_snapshot_removes_its_whole_group() {
+    for is_deleted in [false, true] {
+        let mut state = served_volume();
+        let ids = change(&mut state, |edit| request_snapshots(edit, "data", &["log".into()], "one", None)).unwrap();
+        change(&mut state, |edit| {
+            begin_snapshot(edit, "log", ids[1].1, "alpha").unwrap();
+            match is_deleted {
+                true => drop(delete_snapshot(edit, "log", "one").unwrap()),
+                false => record_capture(edit, "log", ids[1].1, "alpha", &Err("too slow".into())),
+            }
+        });
+        assert_eq!(outcome(&state), (None, vec!["alpha", "alpha", "bravo", "bravo"]));
+        let failure = state.catalog().volumes["data"].failure.as_ref().unwrap();
+        assert!(failure.operation == ids[0].1 && failure.reason.contains("log"), "{failure:?}");
+    }
 }

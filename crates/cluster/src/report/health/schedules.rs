@@ -1,7 +1,7 @@
 //! The warnings about scheduled jobs that fail, hang or do not start.
 
 use super::{HealthWarning, warning};
-use crate::catalog::{Schedule, claimed_by, holder, job_name};
+use crate::catalog::{Schedule, claimed_by, holder};
 use crate::state::ClusterState;
 use crate::status::Timestamp;
 
@@ -13,8 +13,8 @@ const RUN_SECONDS_MIN: u64 = 60;
 pub fn of_schedules(state: &ClusterState, now: Timestamp) -> Vec<HealthWarning> {
     let mut found = Vec::new();
     for (name, volume) in state.catalog().volumes.iter().filter(|(name, _)| holder(state, name).is_some()) {
-        for (job, schedule) in &volume.schedules {
-            found.extend(of_schedule(name, job_name(*job), schedule, claimed_by(state, schedule), now));
+        for (id, schedule) in volume.all_schedules() {
+            found.extend(of_schedule(name, &id.to_string(), schedule, claimed_by(state, schedule), now));
         }
     }
     found

@@ -16,7 +16,7 @@ pub use checksums::CHECKSUM_DISK_OPTION;
 pub use error::{CatalogError, check_name};
 pub use export::{EXPORT_PORT, VolumeExport};
 pub use requests::{Goal, RequestKey, RequestRecord};
-pub use schedule::{JobKind, Schedule};
+pub use schedule::{JobKind, Schedule, ScheduleId, SnapshotGroup, SnapshotSeries};
 pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, SAFETY_LEVEL, can_apply};
 pub use types::{
     Backlog, Catalog, ContentsCheck, DEFAULT_POOL, Disk, DiskId, Failure, Mount, MountState, OldData, Operation,

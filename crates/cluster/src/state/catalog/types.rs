@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::CatalogError;
 use super::requests::{RequestKey, RequestRecord};
-use super::schedule::{JobKind, Schedule};
+use super::schedule::{JobKind, Schedule, SnapshotGroup, SnapshotSeries};
 use crate::state::Incarnation;
 use crate::status::Timestamp;
 use shimai_model::error_kind::ErrorKind;
@@ -192,8 +192,11 @@ pub struct Volume {
     pub failure: Option<Failure>,
     /// The snapshots by name.
     pub snapshots: BTreeMap<String, Snapshot>,
-    /// The recurring jobs.
+    /// The schedules without a name.
     pub schedules: BTreeMap<JobKind, Schedule>,
+    /// The other schedules of each job, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub named_schedules: BTreeMap<JobKind, BTreeMap<String, Schedule>>,
     /// The labels that callers have set.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
@@ -475,6 +478,12 @@ pub struct Snapshot {
     pub missing: BTreeMap<String, Disk>,
     /// Whether a schedule took the snapshot, and may therefore delete it.
     pub is_scheduled: bool,
+    /// Which schedule that was.
+    #[serde(skip_serializing_if = "is_default")]
+    pub series: SnapshotSeries,
+    /// The volumes that were captured together with this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<SnapshotGroup>,
     /// The order in which scheduled snapshots were taken, whatever the clock showed. 0 below catalog level 3.
     #[serde(skip_serializing_if = "is_default")]
     pub sequence: u64,

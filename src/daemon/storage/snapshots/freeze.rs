@@ -1,0 +1,149 @@
+//! Flushes and freezes the file system that the cluster has mounted on a volume, for a snapshot or a backup.
+//!
+//! ```text
+//!   the node of a backup ── Freeze ──▶ the Primary: flush, freeze
+//!   creates a checkpoint ── Arrive ──▶ thaw, at the latest after `HOLD_LIMIT`
+//! ```
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::OwnedMutexGuard;
+
+use super::barrier::{Arrival, Stage};
+use super::coordinator::{confirmed_status, is_current, wait_until_serving};
+use super::{Question, SnapshotError, ask_online};
+use crate::cluster::catalog;
+use crate::daemon::host::member_calls::reply;
+use crate::daemon::storage::node::Node;
+use crate::io::random::random_u64;
+use crate::manager::Manager;
+use crate::manager::agents::{FileSystemError, FreezeError, Frozen, MountedFileSystem};
+use crate::manager::consensus::MemberCall;
+
+/// How long a backup waits for the Primary to flush and freeze.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// How long the file system stays frozen for a backup. A group snapshot that waits for its turn allows more.
+const HOLD_LIMIT: Duration = Duration::from_secs(3);
+
+/// The parties of the barrier that ends a backup's freeze.
+const PARTIES: [&str; 2] = ["freeze", "checkpoint"];
+
+/// The file system of a volume that this node serves.
+pub(super) struct VolumeMount<'a> {
+    node: &'a Node,
+    volume: &'a str,
+    file_system: MountedFileSystem,
+    is_attached: bool,
+}
+
+/// A frozen [`VolumeMount`]. Dropping it thaws the file system.
+pub(super) struct FrozenMount {
+    frozen: Option<Frozen>,
+    _turn: OwnedMutexGuard<()>,
+}
+
+impl<'a> VolumeMount<'a> {
+    /// Finds the file system, if there is one. Flushes the device of `volume attach`.
+    pub(super) async fn find(node: &'a Node, volume: &'a str) -> Result<Option<Self>, FreezeError> {
+        let state = node.try_manager().map(|manager| manager.consensus().latest());
+        let is_attached =
+            state.is_some_and(|state| catalog::attachment(&state, volume).is_some_and(|it| it.device.is_some()));
+        let found = match is_attached {
+            true => MountedFileSystem::flush_attached(node.run_dir(), volume).await?,
+            false => MountedFileSystem::find(node.run_dir(), volume).await?,
+        };
+        Ok(found.map(|file_system| Self { node, volume, file_system, is_attached }))
+    }
+
+    pub(super) async fn flush(&self) -> Result<(), FreezeError> {
+        self.file_system.flush().await
+    }
+
+    /// Freezes the file system, after the freeze for another snapshot or backup has ended.
+    pub(super) async fn freeze(&self) -> Result<FrozenMount, FreezeError> {
+        let turn = self.node.snapshots.freeze_turns.take(self.volume).await;
+        let frozen = match self.file_system.freeze().await {
+            // The device's user has frozen it, as backup programs do.
+            Err(FreezeError::Freeze(_, FileSystemError::System(libc::EBUSY))) if self.is_attached => None,
+            frozen => Some(frozen?),
+        };
+        Ok(FrozenMount { frozen, _turn: turn })
+    }
+}
+
+impl FrozenMount {
+    pub(super) async fn thaw(self) -> Result<(), FreezeError> {
+        match self.frozen {
+            Some(frozen) => frozen.thaw().await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// A freeze that the Primary holds for a backup on this node.
+pub(in crate::daemon) struct BackupFreeze {
+    manager: Weak<Manager>,
+    primary: String,
+    id: u64,
+}
+
+impl BackupFreeze {
+    /// Returns when this node's copy has everything that was written to the mount. `None` if nothing is frozen.
+    pub(in crate::daemon) async fn begin(node: &Node, volume: &str) -> Result<Option<Self>, SnapshotError> {
+        let current = node.try_manager().and_then(|it| Some((Arc::downgrade(&it), it.current_state()?)));
+        let Some((manager, state)) = current else { return Ok(None) };
+        // A copy in another site lags by design, and writers must not wait for it.
+        let primary =
+            catalog::holder(&state, volume).filter(|_| !catalog::is_asynchronous(&state, volume, node.name()));
+        let Some(primary) = primary.map(str::to_owned) else { return Ok(None) };
+        let id = random_u64().map_err(|error| SnapshotError::Random { error })?;
+        let question = Question::Freeze { volume: volume.into(), node: node.name().into(), id };
+        let is_frozen: bool = ask_online(&manager, &primary, &question, FLUSH_TIMEOUT).await?;
+        Ok(is_frozen.then_some(Self { manager, primary, id }))
+    }
+
+    /// Lets the Primary thaw.
+    pub(in crate::daemon) async fn end(self) {
+        // The Primary thaws by itself if this fails. The checkpoint then still has all that was flushed.
+        let _ = arrival(self.id, PARTIES[1]).wait_on(&self.manager, &self.primary).await;
+    }
+}
+
+fn arrival(id: u64, party: &str) -> Arrival {
+    Arrival {
+        id,
+        stage: Stage::Paused,
+        party: party.into(),
+        parties: PARTIES.map(str::to_owned).into(),
+        limit: HOLD_LIMIT,
+    }
+}
+
+/// The Primary's part of a [`BackupFreeze`] on the node `reader`.
+pub(super) async fn serve(node: Arc<Node>, volume: String, reader: String, id: u64, call: MemberCall) {
+    let frozen = freeze_for(&node, &volume, &reader).await;
+    reply(call, frozen.as_ref().map(Option::is_some).map_err(Into::into));
+    let Ok(Some(frozen)) = frozen else { return };
+    let _ = node.snapshots.barriers.wait(arrival(id, PARTIES[0])).await;
+    if let Err(error) = frozen.thaw().await {
+        tracing::warn!(resource = volume, "{error}");
+    }
+}
+
+async fn freeze_for(node: &Node, volume: &str, reader: &str) -> Result<Option<FrozenMount>, SnapshotError> {
+    let Some(mount) = VolumeMount::find(node, volume).await? else { return Ok(None) };
+    let running = wait_until_serving(node, volume).await?;
+    mount.flush().await?;
+    let frozen = match mount.freeze().await {
+        // The operator has frozen it for this backup.
+        Err(FreezeError::Freeze(_, FileSystemError::System(libc::EBUSY))) => return Ok(None),
+        frozen => frozen?,
+    };
+    if is_current(&confirmed_status(&running, |peer| peer == reader).await?, reader) {
+        return Ok(Some(frozen));
+    }
+    frozen.thaw().await?;
+    Err(SnapshotError::NotInSync { node: reader.into() })
+}
