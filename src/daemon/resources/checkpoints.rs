@@ -1,6 +1,7 @@
 //! Handles the `checkpoint` verbs, and the other requests of `backup`.
 
 use super::node::Node;
+use super::running::RunningResource;
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::identity::DataIdentity;
 use crate::control::{Request, Response, Verb};
@@ -28,15 +29,7 @@ pub(in crate::daemon) async fn perform(node: &Node, request: &Request, out: &Rep
         })
     });
     match (request.verb, named.transpose()?) {
-        (Verb::CheckpointCreate, since) => {
-            let random =
-                random_u64().map_err(|source| RequestError::System { action: "get random bytes".into(), source })?;
-            let known = listed.iter().filter_map(|known| CheckpointId::parse(&known.name));
-            let id = CheckpointId::after(known, clock::time_of_day().as_secs(), random as u32);
-            running.make_checkpoint(id, since).await?;
-            listed = running.checkpoints().await?;
-            listed.retain(|known| known.name == id.to_string());
-        }
+        (Verb::CheckpointCreate, since) => listed = Vec::from_iter(create(&running, since).await?),
         (Verb::CheckpointList, _) => {}
         (Verb::CheckpointRelease, Some(id)) => return running.release_images(id),
         (Verb::CheckpointForget, Some(id)) => return running.command(Command::ForgetCheckpoint(id)).await,
@@ -49,6 +42,18 @@ pub(in crate::daemon) async fn perform(node: &Node, request: &Request, out: &Rep
     };
     out.send(Response::Text(text)).await;
     Ok(())
+}
+
+/// Creates a checkpoint with its images. Returns `None` if it was deleted at once.
+pub(in crate::daemon) async fn create(
+    running: &RunningResource,
+    since: Option<CheckpointId>,
+) -> Result<Option<CheckpointStatus>, RequestError> {
+    let random = random_u64().map_err(|source| RequestError::System { action: "get random bytes".into(), source })?;
+    let known = running.checkpoints().await?.into_iter().filter_map(|known| CheckpointId::parse(&known.name));
+    let id = CheckpointId::after(known, clock::time_of_day().as_secs(), random as u32);
+    running.make_checkpoint(id, since).await?;
+    Ok(running.checkpoints().await?.into_iter().find(|known| known.name == id.to_string()))
 }
 
 /// Sends what distinguishes a running resource from others of the same name.

@@ -80,6 +80,11 @@ pub(in crate::daemon) async fn perform(
     {
         return crate::daemon::resources::checkpoints::send_identity(node, resource, out).await;
     }
+    if let [word, json] = arguments.as_slice()
+        && word == crate::control::backup::COMMAND
+    {
+        return crate::daemon::storage::backup_requests::perform(node, json, out).await;
+    }
     if arguments.iter().any(|it| it == "--json") && arguments[0] != "timeline" {
         return cluster_json::perform(node, arguments, out).await;
     }

@@ -10,6 +10,7 @@ use crate::daemon::storage::volumes::LocalVolumes;
 #[derive(Debug)]
 pub(in crate::daemon) struct Node {
     below: Arc<devices::node::Node>,
+    pub(super) backup_requests: super::backup_requests::BackupRequests,
     pub(super) export_ports: super::export_port::ExportPorts,
     pub(in crate::daemon) snapshots: super::snapshots::Snapshots,
     pub(in crate::daemon) pool_usage: super::pools::UsageCache,
@@ -28,6 +29,7 @@ impl Node {
     pub(in crate::daemon) fn new(below: devices::node::Node) -> Self {
         Self {
             below: Arc::new(below),
+            backup_requests: super::backup_requests::BackupRequests::default(),
             export_ports: super::export_port::ExportPorts::default(),
             snapshots: super::snapshots::Snapshots::default(),
             pool_usage: super::pools::UsageCache::default(),

@@ -1,0 +1,28 @@
+//! The requests with which `backup` prepares its source and checks its target. A daemon before 0.3.0 refuses them.
+
+use serde::{Deserialize, Serialize};
+
+use super::checkpoint::CheckpointStatus;
+
+/// The first argument of a cluster request whose second argument is a [`BackupRequest`] in JSON.
+pub(crate) const COMMAND: &str = "prepare-backup";
+
+/// What a backup needs from the daemon.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum BackupRequest {
+    /// Creates a checkpoint while the cluster's mount is frozen. With `waits`, a running backup ends first. The daemon sends
+    /// progress once a second, and then a [`FlushedCheckpoint`].
+    Checkpoint { resource: String, since: Option<String>, waits: bool },
+    /// Records the mount point of a backup directory. The reply lists all that this node has recorded.
+    MountPoints { current: String },
+}
+
+/// A new checkpoint.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FlushedCheckpoint {
+    /// `None` if it was deleted at once.
+    pub(crate) created: Option<CheckpointStatus>,
+    /// Why the checkpoint may lack data that was written to the mount.
+    pub(crate) flush_error: Option<String>,
+}

@@ -1,0 +1,107 @@
+//! Handles the requests of a backup that is starting, whether an operator or a schedule runs it.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::node::Node;
+use super::snapshots::{BackupFreeze, SnapshotError};
+use super::turns::Turns;
+use crate::control::Response;
+use crate::control::backup::{BackupRequest, FlushedCheckpoint};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::member_calls::AskError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::resources::checkpoints;
+use crate::io::files;
+use crate::io::task::spawn_blocking;
+use crate::model::ids::CheckpointId;
+
+/// The file in the state directory that lists the mount points of backup directories, one per line, oldest first.
+const MOUNT_POINTS_FILE: &str = "backup-mount-points";
+/// A script may mount its target at a new path each time.
+const MOUNT_POINTS_MAX: usize = 512;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What orders the requests of concurrent backups.
+#[derive(Debug, Default)]
+pub(super) struct BackupRequests {
+    /// Held while a backup waits for the images of a resource, which has one set of them.
+    image_turns: Turns,
+    mount_points_file: Mutex<()>,
+}
+
+/// Replies to a [`BackupRequest`] in JSON.
+pub(in crate::daemon) async fn perform(node: &Arc<Node>, json: &str, out: &ReplySink) -> Result<(), RequestError> {
+    let invalid = |error: serde_json::Error| RequestError::Unknown { message: error.to_string() };
+    let reply = match serde_json::from_str(json).map_err(invalid)? {
+        BackupRequest::Checkpoint { resource, since, waits } => {
+            let since = since.as_deref().and_then(CheckpointId::parse);
+            let mut work = Box::pin(create_checkpoint(node, &resource, since, waits));
+            loop {
+                if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut work).await {
+                    break serde_json::to_string(&result?);
+                }
+                let sentence = "backup".into();
+                out.send(Response::Progress { sentence, percent: None, rate_bytes_per_s: None, seconds_left: None })
+                    .await;
+            }
+        }
+        BackupRequest::MountPoints { current } => {
+            let node = Arc::clone(node);
+            let known = spawn_blocking(move || record_mount_point(&node, &current)).await;
+            serde_json::to_string(&known.map_err(|_| RequestError::Interrupted)?)
+        }
+    };
+    out.send(Response::Text(reply.map_err(invalid)?)).await;
+    Ok(())
+}
+
+/// Creates the checkpoint even if the mount cannot be flushed: a volume in trouble needs its backup most.
+async fn create_checkpoint(
+    node: &Node,
+    name: &str,
+    since: Option<CheckpointId>,
+    waits: bool,
+) -> Result<FlushedCheckpoint, RequestError> {
+    let _turn = if waits { Some(node.backup_requests.image_turns.take(name).await) } else { None };
+    let running = node.require(name)?;
+    while waits && running.checkpoints().await?.iter().any(|it| !it.images.is_empty()) {
+        sleep(POLL_INTERVAL).await;
+    }
+    let freeze = BackupFreeze::begin(node, name).await;
+    let created = checkpoints::create(&running, since).await;
+    let flush_error = match freeze {
+        Ok(Some(freeze)) => {
+            freeze.end().await;
+            None
+        }
+        Ok(None) => None,
+        Err(SnapshotError::Call(AskError::Unsupported { .. })) if !has_mount(node, name) => None,
+        Err(error) => Some(error.to_string()),
+    };
+    Ok(FlushedCheckpoint { created: created?, flush_error })
+}
+
+fn has_mount(node: &Node, name: &str) -> bool {
+    let state = node.try_manager().map(|manager| manager.consensus().latest());
+    state.is_some_and(|state| state.catalog().volumes.get(name).is_some_and(|volume| volume.mount.is_some()))
+}
+
+/// Records the mount point of a backup directory, and returns all recorded ones. It blocks.
+fn record_mount_point(node: &Node, current: &str) -> Vec<String> {
+    let _turn = node.backup_requests.mount_points_file.lock().unwrap_or_else(PoisonError::into_inner);
+    let path = node.state_dir().join(MOUNT_POINTS_FILE);
+    let mut known: Vec<String> =
+        std::fs::read_to_string(&path).unwrap_or_default().lines().map(str::to_owned).collect();
+    if current != "/" && !current.contains(char::is_control) && !known.iter().any(|it| it == current) {
+        known.push(current.to_owned());
+        known.drain(..known.len().saturating_sub(MOUNT_POINTS_MAX));
+        if let Err(error) = files::replace(&path, (known.join("\n") + "\n").as_bytes()) {
+            tracing::warn!("{}: {error}", path.display());
+        }
+    }
+    known
+}
