@@ -25,17 +25,25 @@ pub(super) struct FileTable {
     slots: Vec<Option<Descriptor>>,
     /// The slot of each descriptor number.
     by_number: Vec<Option<u32>>,
+    /// Whether the kernel has a copy of the table. Without one, entries name their descriptors by number.
+    is_in_kernel: bool,
 }
 
 impl FileTable {
-    /// An empty table in the ring; without slots when the kernel refuses, as it does when `io_uring_register` is filtered.
+    /// An empty table. The kernel refuses its copy if `io_uring_register` is filtered.
     pub(super) fn new(ring: &IoUring) -> Self {
-        let submitter = ring.submitter();
-        // Before Linux 5.19 an empty slot can only be registered as descriptor -1.
-        let registered =
-            submitter.register_files_sparse(SLOTS).or_else(|_| submitter.register_files(&[-1; SLOTS as usize]));
-        let slots = if registered.is_ok() { SLOTS as usize } else { 0 };
-        Self { slots: vec![None; slots], by_number: Vec::new() }
+        // Linux 6.1 closes an unregistered file a second late, so a detached disk would stay locked for that long.
+        // This feature came with Linux 6.10, which closes it at once.
+        let closes_at_once = ring.params().is_feature_recvsend_bundle();
+        let is_in_kernel = closes_at_once && ring.submitter().register_files_sparse(SLOTS).is_ok();
+        Self { slots: vec![None; SLOTS as usize], by_number: Vec::new(), is_in_kernel }
+    }
+
+    fn update_kernel(&self, ring: &IoUring, slot: u32, fd: RawFd) -> io::Result<()> {
+        if self.is_in_kernel {
+            ring.submitter().register_files_update(slot, &[fd])?;
+        }
+        Ok(())
     }
 
     pub(super) fn register(&mut self, ring: &IoUring, descriptor: &Descriptor) -> io::Result<bool> {
@@ -45,7 +53,7 @@ impl FileTable {
         }
         let Some(free) = self.slots.iter().position(Option::is_none) else { return Ok(false) };
         let slot = u32::try_from(free).expect("the slot number fits in u32");
-        ring.submitter().register_files_update(slot, &[descriptor.as_raw_fd()])?;
+        self.update_kernel(ring, slot, descriptor.as_raw_fd())?;
         self.slots[free] = Some(descriptor.clone());
         if self.by_number.len() <= number {
             self.by_number.resize(number + 1, None);
@@ -57,14 +65,14 @@ impl FileTable {
     pub(super) fn unregister(&mut self, ring: &IoUring, descriptor: &Descriptor) -> io::Result<()> {
         let number = index(descriptor);
         let Some(slot) = self.slot(number) else { return Ok(()) };
-        ring.submitter().register_files_update(slot, &[-1])?;
+        self.update_kernel(ring, slot, -1)?;
         self.slots[slot as usize] = None;
         self.by_number[number] = None;
         Ok(())
     }
 
     pub(super) fn target(&self, descriptor: &Descriptor) -> Target {
-        match self.slot(index(descriptor)) {
+        match self.slot(index(descriptor)).filter(|_| self.is_in_kernel) {
             Some(slot) => Target { fd: slot.cast_signed(), flags: Flags::FIXED_FILE },
             None => Target { fd: descriptor.as_raw_fd(), flags: Flags::empty() },
         }
