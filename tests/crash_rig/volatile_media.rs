@@ -17,6 +17,10 @@ impl VolatileMedia {
     }
 
     pub(super) fn write(&mut self, offset: usize, data: &[u8]) {
+        // This adds no version, and is nearly all of the first resync.
+        if self.bytes[offset..][..data.len()] == *data {
+            return;
+        }
         for sector in offset / SECTOR..(offset + data.len()).div_ceil(SECTOR) {
             self.old_versions.entry(sector).or_default().push(self.bytes[sector * SECTOR..][..SECTOR].to_vec());
         }
