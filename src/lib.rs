@@ -17,6 +17,7 @@ pub mod engine;
 pub mod generation;
 pub mod metadata;
 pub mod nbd;
+mod pool_disks;
 mod released;
 pub mod replica;
 pub mod watch;

@@ -52,6 +52,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("shimai volume show data", "See where a volume is served, and its copies and snapshots"),
     ("shimai volume set data c-max-rate=500M", "Allow a faster resync"),
     ("shimai volume grow data --size 20G", "Grow a volume and its file system"),
+    ("shimai volume import data", "Take over a volume that a lost cluster has left in a pool"),
     ("shimai volume clone data@before-upgrade trial", "Make a writable copy of a snapshot"),
     ("shimai volume replace-disk data bravo", "Replace the failed disk of the node bravo"),
     ("shimai volume create data --size 10G --copies 3", "Create a volume that stays redundant when a node fails"),

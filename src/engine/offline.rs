@@ -14,6 +14,7 @@
 
 mod check_resize;
 mod device;
+mod import;
 mod initial;
 mod old_end;
 #[cfg(test)]
@@ -33,6 +34,7 @@ use crate::model::units::BLOCK_BYTES;
 
 pub use self::check_resize::check_resize;
 pub use self::device::Obstacle;
+pub(crate) use self::import::{FoundMetadata, read_found_metadata, reset_for_import};
 pub(crate) use self::initial::{INITIAL_STRIPING, create_initial_md, read_stopped_disk};
 pub(crate) use self::old_end::find_old_end;
 

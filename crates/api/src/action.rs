@@ -35,6 +35,8 @@ pub enum Action {
     UnexportVolume(UnexportVolume),
     /// The command `volume adopt`.
     AdoptVolume(AdoptVolume),
+    /// The command `volume import`.
+    ImportVolume(ImportVolume),
     /// The command `volume replace-disk`.
     ReplaceDisk(ReplaceDisk),
     /// The command `volume add-copy`.
@@ -98,6 +100,7 @@ impl Action {
             Self::ExportVolume(it) => ("volume export", Some(&it.volume), Some(&it.client)),
             Self::UnexportVolume(it) => ("volume unexport", Some(&it.volume), it.client.as_deref()),
             Self::AdoptVolume(it) => ("volume adopt", Some(&it.volume), None),
+            Self::ImportVolume(it) => ("volume import", Some(&it.volume), None),
             Self::ReplaceDisk(it) => ("volume replace-disk", Some(&it.volume), Some(&it.node)),
             Self::AddCopy(it) if it.replaces.is_some() => ("volume replace-copy", Some(&it.volume), Some(&it.node)),
             Self::AddCopy(it) => ("volume add-copy", Some(&it.volume), Some(&it.node)),
@@ -298,6 +301,30 @@ pub struct AdoptVolume {
     /// The pool for snapshots and later disks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
+}
+
+/// Makes a volume of unused disks in the pools of the member that receives the request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ImportVolume {
+    /// The volume's name.
+    pub volume: String,
+    /// The pool to search. The default is all pools of the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
+    /// The id of the disk with the data. The default is the only copy of a volume of that name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<Id>,
+    /// The nodes for the other copies. By default the cluster chooses them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<String>,
+    /// Leave out the mount, the virtual IP, the handlers and the schedules.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub bare: bool,
+    /// Continue although the disk is not known to have been in sync.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// Gives a node a new disk for a volume, and fills it from another copy.

@@ -106,6 +106,8 @@ pub enum Note {
     Unexported { volume: String, client: String },
     #[error("adopted {volume} on {}", .nodes.join(", "))]
     Adopted { volume: String, nodes: Vec<String> },
+    #[error("imported {volume} from {path}; snapshots: {snapshots}")]
+    Imported { volume: String, path: String, snapshots: usize },
     #[error("the definition of {volume} in the .res files no longer has any effect, and you can remove it")]
     DefinitionUnused { volume: String },
     #[error("added {node} to {volume}; the change is completed when the volume has a Primary")]
@@ -184,6 +186,16 @@ pub enum Warning {
         "WARNING: {volume} has only one copy, which is lost with its disk; `shimai volume add-copy {volume} NODE` adds another"
     )]
     SingleCopy { volume: String },
+    #[error(
+        "WARNING: {volume} had {before} copies, and now has {copies}; `shimai volume add-copy {volume} NODE` adds another"
+    )]
+    FewerCopies { volume: String, copies: usize, before: usize },
+    #[error(
+        "WARNING: this copy of {volume} was in sync, but lacks any write that its cluster acknowledged after it had lost that node or disk"
+    )]
+    ImportedInSync { volume: String },
+    #[error("WARNING: {risk}")]
+    ImportForced { risk: String },
     #[error("WARNING: the copies of {volume} on {} are in the zone {zone}, and another zone has none; `shimai volume replace-copy` moves one", .nodes.join(", "))]
     ZoneShared { volume: String, zone: String, nodes: Vec<String> },
     #[error(

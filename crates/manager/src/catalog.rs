@@ -187,6 +187,14 @@ impl Manager {
         self.supports_safety_level_boxed().await
     }
 
+    /// Like [`supports_safety_level`](Self::supports_safety_level), for a command that cannot work without that level.
+    ///
+    /// # Errors
+    /// A member is too old, or does not reply.
+    pub fn check_safety_level(&self) -> Boxed<'_, Result<(), CatalogError>> {
+        Box::pin(async move { self.check_members_support_catalog(&self.consensus.latest(), SAFETY_LEVEL).await })
+    }
+
     fn supports_safety_level_boxed(&self) -> Boxed<'_, bool> {
         Box::pin(async move {
             let state = self.consensus.latest();

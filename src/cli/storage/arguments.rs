@@ -277,6 +277,31 @@ pub enum VolumeArguments {
         #[command(flatten)]
         flags: ChangeFlags,
     },
+    /// Take a volume and its snapshots from this node's pools into the cluster, without copying them
+    Import {
+        /// Name of the volume; with --disk, any free name
+        name: String,
+        /// The pool to search; by default all
+        #[arg(long)]
+        pool: Option<String>,
+        /// The disk with the data, as `pool scan` lists it
+        #[arg(long, value_name = "ID")]
+        disk: Option<Id>,
+        /// The nodes for the copies, besides this one; by default the cluster chooses
+        #[arg(long, value_delimiter = ',', value_name = "A,B")]
+        nodes: Vec<String>,
+        /// Leave out the mount, virtual IP, handlers and schedules, as under a new name
+        #[arg(long)]
+        bare: bool,
+        /// Continue although the disk is not known to have been in sync
+        #[arg(long)]
+        force: bool,
+        /// Succeed without a change if it exists already
+        #[arg(long)]
+        if_not_exists: bool,
+        #[command(flatten)]
+        flags: ChangeFlags,
+    },
     /// Give a node a new disk for a volume, and fill it from another copy
     ReplaceDisk {
         /// Name of the volume
@@ -457,6 +482,14 @@ pub enum PoolArguments {
     },
     /// List the pools with their free space on each node
     List(Format),
+    /// List the volumes and snapshots on a pool's storage, without a daemon
+    Scan {
+        /// A pool's directory, or /dev/VG; with several, their copies are compared
+        #[arg(required = true, value_name = "PATH", value_hint = ValueHint::DirPath)]
+        paths: Vec<std::path::PathBuf>,
+        #[command(flatten)]
+        format: Format,
+    },
     /// Remove the definition of an empty pool
     Delete {
         /// Name of the pool

@@ -6,6 +6,7 @@ mod flags;
 mod output;
 mod released;
 mod request;
+mod scan;
 mod snapshot_name;
 
 use std::path::Path;
@@ -41,6 +42,9 @@ pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> u8 {
         let command = StorageCommand::ResyncSnapshot { volume: name.clone(), has_finished: event == "end" };
         let sent = released::send(&common.socket(), &command, common.deadline(true), &mut drop);
         return sent.map_or_else(|error| output::print_error(&error, Format { json: false }), |_| 0);
+    }
+    if let StorageArguments::Pool(self::arguments::PoolArguments::Scan { paths, format }) = command {
+        return scan::perform(paths, *format);
     }
     if let StorageArguments::Volume(VolumeArguments::Export(arguments)) = command {
         return export::perform(common, arguments.clone());

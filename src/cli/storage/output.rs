@@ -246,7 +246,7 @@ fn schedules(schedules: &[ScheduleView]) -> String {
     table(["VOLUME", "JOB", "EVERY", "KEEP", "DIRECTORY", "LAST-SUCCESS", "ERROR"], schedules.iter().map(row))
 }
 
-fn or_none(value: &Option<impl ToString>) -> String {
+pub(super) fn or_none(value: &Option<impl ToString>) -> String {
     value.as_ref().map_or_else(|| NONE.to_owned(), ToString::to_string)
 }
 

@@ -64,6 +64,9 @@ fn volume(command: VolumeArguments, force: bool) -> Invocation {
         V::Adopt { name, pool, if_not_exists, flags } => {
             flags.invoke(act!(AdoptVolume { volume: name, pool })).if_not_exists(if_not_exists)
         }
+        V::Import { name, pool, disk, nodes, bare, force, if_not_exists, flags } => flags
+            .invoke(act!(ImportVolume { volume: name, pool, disk, nodes, bare, force }))
+            .if_not_exists(if_not_exists),
         V::ReplaceDisk { name, node, pool, flags } => flags.invoke(act!(ReplaceDisk { volume: name, node, pool })),
         V::AddCopy { name, node, is_asynchronous: asynchronous, diskless, site_of, new, if_not_exists, flags } => {
             let NewCopyArguments { pool, address } = new;
@@ -126,6 +129,7 @@ fn pool(command: PoolArguments) -> Invocation {
             flags.invoke(act!(CreatePool { name, kind, nodes })).if_not_exists(if_not_exists)
         }
         PoolArguments::List(format) => Invocation { request: Request::Pools(Selection::default()), format },
+        PoolArguments::Scan { .. } => unreachable!("this command sends no request"),
         PoolArguments::Delete { name, if_exists, flags } => {
             flags.invoke(act!(DeletePool { name })).if_exists(if_exists)
         }

@@ -154,6 +154,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
     }
     spawn(calls::serve(Arc::downgrade(node), rollout_calls));
     spawn(crate::daemon::storage::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::daemon::storage::volumes::keep_descriptions(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::resources::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::export_port::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::attachments::run(Arc::downgrade(node), Arc::downgrade(&manager)));

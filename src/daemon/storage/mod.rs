@@ -6,6 +6,7 @@ pub(in crate::daemon) mod backup_requests;
 pub(super) mod backups;
 pub(super) mod export_port;
 pub(super) mod forward;
+pub(super) mod import;
 pub(super) mod node;
 pub(super) mod operations;
 pub(super) mod pools;

@@ -121,6 +121,12 @@ impl MetadataDevice {
         })
     }
 
+    /// Leaves the owner label and the disk record out of the next superblock.
+    pub(super) fn forget_owner(&self) {
+        self.label.take();
+        self.record.take();
+    }
+
     pub(super) fn path(&self) -> PathBuf {
         self.file.path().to_owned()
     }

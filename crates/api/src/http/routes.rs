@@ -81,6 +81,9 @@ fn volumes() -> Vec<Route> {
         change("DELETE", "/v1/volumes/{volume}/attachment", A::DetachVolume).optional(&["node", "owner", "force"]),
         change("POST", "/v1/volumes/{volume}/grow", A::GrowVolume).required(&["size"]),
         change("POST", "/v1/volumes/{volume}/adopt", A::AdoptVolume).optional(&["pool"]).options(&["if-not-exists"]),
+        change("POST", "/v1/volumes/{volume}/import", A::ImportVolume)
+            .optional(&["pool", "disk", "nodes", "bare", "force"])
+            .options(&["if-not-exists"]),
         change("POST", "/v1/volumes/{volume}/convert", A::ConvertVolume).required(&["multi-copy"]),
     ]
 }

@@ -194,7 +194,11 @@ pub(super) fn new_operation(edit: &mut Edit<'_>, kind: OperationKind, size: u64)
     Operation { id: edit.random(), kind, size, generation, ..Operation::default() }
 }
 
-pub(super) fn check_unused_name(catalog: &Catalog, name: &str) -> Result<(), CatalogError> {
+/// Checks that the catalog can take a volume of this name.
+///
+/// # Errors
+/// The name is invalid or taken, or there are too many volumes.
+pub fn check_unused_name(catalog: &Catalog, name: &str) -> Result<(), CatalogError> {
     check_name("volume", name)?;
     if catalog.volumes.contains_key(name) {
         return Err(CatalogError::of(ErrorKind::Exists, format!("the volume {name} exists already"))

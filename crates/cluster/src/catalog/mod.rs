@@ -23,9 +23,11 @@ mod command;
 mod copy_health;
 mod copy_set;
 mod create;
+mod description;
 mod edit;
 mod exports;
 mod goals;
+mod import;
 mod in_place;
 mod labels;
 mod moves;
@@ -68,12 +70,14 @@ pub use copy_health::has_lost_disk;
 pub use copy_set::{
     QUORUM_OPTIONS, check_quorum_options, is_filled, is_leaving, is_multi_copy_option, serving_site, site_sizes,
 };
-pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, copy_count, plan_create};
+pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, check_unused_name, copy_count, plan_create};
+pub use description::{DiskDescription, DiskRole, disk_descriptions};
 pub use edit::Edit;
 pub use exports::{NewExport, export_volume, unexport_volume};
 pub use goals::{
     enabled_services, end_request, end_requests, has_reached, has_requests_to_end, request_outcome, undone,
 };
+pub use import::{Import, record_import};
 pub use in_place::{has_dependent_services, in_place_operation, may_stop_in_place, stop_services_for, undo_in_place};
 pub use labels::change_labels;
 pub use moves::{check_copies_agree, move_objection, plan_move};

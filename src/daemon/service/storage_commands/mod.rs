@@ -14,6 +14,7 @@ mod context;
 mod copies;
 mod evacuation;
 mod export;
+mod import;
 mod pool;
 mod repetition;
 mod schedule;

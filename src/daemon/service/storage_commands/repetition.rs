@@ -28,7 +28,7 @@ pub(super) fn submission(
     options: &ChangeOptions,
 ) -> Result<Submission, CatalogError> {
     let target = match action {
-        Action::CreateVolume(_) => Target::NewVolume,
+        Action::CreateVolume(_) | Action::ImportVolume(_) => Target::NewVolume,
         Action::CreateSnapshot(_) => Target::NewSnapshot,
         _ => Target::Other,
     };
@@ -36,7 +36,7 @@ pub(super) fn submission(
         Action::CreateVolume(CreateVolume { source: Some(SnapshotName { volume, snapshot, .. }), .. })
         | Action::DeleteSnapshot(DeleteSnapshot { volume, snapshot, .. })
         | Action::Rollback(Rollback { volume, snapshot, .. }) => (Some(volume.as_str()), Some(snapshot.as_str())),
-        Action::CreateVolume(_) | Action::AdoptVolume(_) => (None, None),
+        Action::CreateVolume(_) | Action::AdoptVolume(_) | Action::ImportVolume(_) => (None, None),
         _ => (action.volume(), None),
     };
     if options.volume_id.is_some() && volume.is_none() || options.snapshot_id.is_some() && snapshot.is_none() {

@@ -45,6 +45,7 @@ pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action:
         Action::AttachVolume(request) => run.attach(request).await?,
         Action::DetachVolume(request) => run.detach(request).await?,
         Action::ConvertVolume(request) => run.convert(request.multi_copy).await?,
+        Action::ImportVolume(request) => run.import(request).await?,
         Action::AdoptVolume(request) => run.adopt(request.pool.as_deref()).await?,
         _ => return Err(CatalogError::of(ErrorKind::Unsupported, "this version does not support the request")),
     }
@@ -66,7 +67,10 @@ pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action:
 /// Refuses a change of a resource that the cluster runs from `.res` files, with the way to make it a volume.
 fn check_is_not_in_files(manager: &Manager, state: &ClusterState, name: &str, action: &Action) -> Outcome {
     use Action as A;
-    let is_exempt = matches!(action, A::CreateVolume(_) | A::AdoptVolume(_) | A::DeleteVolume(_) | A::Rollback(_));
+    let is_exempt = matches!(
+        action,
+        A::CreateVolume(_) | A::AdoptVolume(_) | A::ImportVolume(_) | A::DeleteVolume(_) | A::Rollback(_)
+    );
     if is_exempt || state.catalog().volumes.contains_key(name) || manager.has_grants(name).is_none() {
         return Ok(());
     }

@@ -24,6 +24,7 @@ use crate::engine::pool_file::{DEFAULT_DIRECTORY, MARKER, THIN_SEPARATOR, id_in_
 use crate::io::descriptor::Descriptor;
 use crate::io::file_system_kind::{self, FileSystemId};
 use crate::io::{clock, holes, reflink};
+use crate::pool_disks::directory::description_path;
 
 /// How long the start of a volume may spend on allocating holes. The rest stays subtracted from the free space.
 const RESERVATION_TIME_MAX: Duration = Duration::from_secs(5);
@@ -341,7 +342,7 @@ impl DirectoryPool<'_> {
 
     pub(super) fn remove(&self, disk: &Disk) -> Result<(), PoolError> {
         self.check_reachable()?;
-        for path in [self.partial_file(disk), self.file(disk)] {
+        for path in [self.partial_file(disk), self.file(disk), description_path(&self.file(disk))] {
             match fs::symlink_metadata(&path) {
                 Ok(found) if found.is_file() => {
                     if path == self.file(disk) && is_locked(&path) {

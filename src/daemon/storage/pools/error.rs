@@ -2,14 +2,13 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use super::HungPool;
 use super::lvm_report::ReportError;
 use crate::cluster::catalog::CatalogError;
 use crate::control::split_brain::size;
-use crate::io::process::ProcessError;
 use crate::model::error_kind::ErrorKind;
+use crate::pool_disks::lvm::LvmError;
 
 /// Why a pool cannot do what was asked.
 #[derive(Debug, thiserror::Error)]
@@ -64,14 +63,8 @@ pub(in crate::daemon) enum PoolError {
     MissingVolume { name: String },
     #[error("LVM needs root, but shimaid does not run as root; run `shimai run-as-root` on that node")]
     LvmNeedsRoot,
-    #[error("the program lvm is missing; install the package lvm2")]
-    LvmMissing,
     #[error(transparent)]
-    LvmNotRun(#[from] ProcessError),
-    #[error("`lvm {name}` did not finish within {} seconds", .limit.as_secs())]
-    LvmTimedOut { name: String, limit: Duration },
-    #[error("`lvm {name}` failed: {}", .output)]
-    LvmFailed { name: String, output: String },
+    Lvm(#[from] LvmError),
     #[error(transparent)]
     LvmReport(#[from] ReportError),
 }
@@ -81,7 +74,7 @@ impl PoolError {
         match self {
             Self::Unknown { .. } => ErrorKind::NotFound,
             Self::UnknownKind { .. } => ErrorKind::Unsupported,
-            Self::NoManager | Self::Hung(_) | Self::NoMarker { .. } | Self::LvmTimedOut { .. } => {
+            Self::NoManager | Self::Hung(_) | Self::NoMarker { .. } | Self::Lvm(LvmError::TimedOut { .. }) => {
                 ErrorKind::Unavailable
             }
             Self::NoRoom { .. } | Self::ThinDirectoryFull { .. } | Self::ThinPoolFull { .. } => ErrorKind::NoSpace,
@@ -89,9 +82,9 @@ impl PoolError {
                 ErrorKind::Invalid
             }
             Self::DirectoryTaken { .. } | Self::Locked { .. } => ErrorKind::InUse,
-            Self::DirectoryNeedsRoot(_) | Self::LvmNeedsRoot | Self::LvmMissing | Self::LvmFailed { .. } => {
-                ErrorKind::Refused
-            }
+            Self::DirectoryNeedsRoot(_)
+            | Self::LvmNeedsRoot
+            | Self::Lvm(LvmError::Missing | LvmError::Failed { .. }) => ErrorKind::Refused,
             _ => ErrorKind::Failed,
         }
     }

@@ -6,17 +6,14 @@ use std::fs::File;
 use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use super::lvm_report::{self, LogicalVolume};
 use super::{Contents, MIB, PoolError, THIN_PERCENT_MAX, check_room, copy, extended_bytes, failed, volume_label};
 use crate::cluster::catalog::{Disk, PoolUsage};
-use crate::io::process::{self, Command, Exit};
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::superblock::UnverifiedSuperblock;
+use crate::pool_disks::lvm::{ID_TAG, run};
 
-/// The timeout of one LVM command. It includes the wait for LVM's lock and for udev.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of bytes zeroed at the start of a new volume, so that no old file system is recognized there.
 const HEAD_BYTES: u64 = 4 * MIB;
 
@@ -100,7 +97,7 @@ impl LvmPool<'_> {
         Ok(volumes)
     }
 
-    fn finished_volume(&self, disk: &Disk) -> Result<Option<LogicalVolume>, PoolError> {
+    pub(super) fn finished_volume(&self, disk: &Disk) -> Result<Option<LogicalVolume>, PoolError> {
         Ok(self.volumes_of(disk)?.into_iter().find(|it| it.name == volume_name(disk)))
     }
 
@@ -225,7 +222,7 @@ fn partial_name(disk: &Disk) -> String {
 }
 
 fn tag(disk: &Disk) -> String {
-    format!("shimai_id_{}", disk.id)
+    format!("{ID_TAG}{}", disk.id)
 }
 
 /// Overwrites a range of a device with zeroes, unless another program has claimed the device.
@@ -256,21 +253,5 @@ fn lvm(arguments: &[&str]) -> Result<Vec<u8>, PoolError> {
     if !nix::unistd::geteuid().is_root() {
         return Err(PoolError::LvmNeedsRoot);
     }
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let directories = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
-    let program = directories.map(|directory| directory.join("lvm")).find(|program| program.is_file());
-    let program = program.ok_or(PoolError::LvmMissing)?;
-    let line = std::iter::once(program.into_os_string()).chain(arguments.iter().map(std::ffi::OsString::from));
-    let command = Command::new(line, COMMAND_TIMEOUT).variable("LC_ALL", "C").variable("LVM_SUPPRESS_FD_WARNINGS", "1");
-    let result = process::run(&command)?;
-    let name = arguments[0].to_owned();
-    match result.exit {
-        Exit::Code(0) => Ok(result.output),
-        Exit::Deadline => Err(PoolError::LvmTimedOut { name, limit: COMMAND_TIMEOUT }),
-        Exit::Code(_) | Exit::Signal(_) => {
-            // Newer versions put the errors of a report into its JSON output.
-            let text = String::from_utf8_lossy(if result.errors.is_empty() { &result.output } else { &result.errors });
-            Err(PoolError::LvmFailed { name, output: text.split_whitespace().collect::<Vec<_>>().join(" ") })
-        }
-    }
+    Ok(run(arguments)?)
 }

@@ -10,6 +10,7 @@
 //! Not here: which disks should exist. The catalog in the cluster log decides that.
 
 mod copy;
+mod descriptions;
 mod directory;
 mod error;
 mod lvm;

@@ -10,6 +10,7 @@
 
 mod backlog;
 pub(in crate::daemon) mod definition;
+mod descriptions;
 mod error;
 mod file_system;
 mod files;
@@ -27,6 +28,7 @@ use crate::cluster::catalog::DiskId;
 use crate::daemon::resources::resource_locks::ResourceLocks;
 use crate::io::task::spawn_blocking;
 
+pub(in crate::daemon) use descriptions::keep_descriptions;
 pub(in crate::daemon) use files::mark_promoted_alone;
 pub(in crate::daemon) use reconciler::run;
 pub(in crate::daemon) use start::before_start;

@@ -93,6 +93,10 @@ pub enum StorageKind {
     BlocksBad,
     /// A scrub has checked every block of a copy.
     ScrubFinished,
+    /// A volume was imported from a pool. The detail is the disk's path.
+    VolumeImported,
+    /// One member has rebuilt the cluster, which is the subject. The detail names the former members.
+    ClusterRebuilt,
     /// An event that a later release reports.
     #[serde(other)]
     Unknown,
@@ -119,7 +123,7 @@ const fn kind_info(
 }
 
 #[rustfmt::skip]
-const KIND_INFO: [KindInfo; 39] = {
+const KIND_INFO: [KindInfo; 41] = {
     use {EventKind::{Failed, Started, Stopped}, StorageKind as S};
     [
         kind_info(S::DiskFailed, "disk-failed", Failed, "disk", "disk of {services} failed on {node}: {detail}"),
@@ -139,6 +143,8 @@ const KIND_INFO: [KindInfo; 39] = {
         kind_info(S::VolumeCreated, "volume-created", Stopped, "creation", "volume {services} created on {node}: {detail}"),
         kind_info(S::VolumeDeleted, "volume-deleted", Stopped, "deletion", "volume {services} deleted on {node}"),
         kind_info(S::VolumeAdopted, "volume-adopted", Stopped, "adoption", "volume {services} adopted on {node}"),
+        kind_info(S::VolumeImported, "volume-imported", Stopped, "import", "volume {services} imported on {node}: {detail}"),
+        kind_info(S::ClusterRebuilt, "cluster-rebuilt", Stopped, "rebuild", "cluster {services} rebuilt on {node} without {detail}"),
         kind_info(S::OperationUndone, "operation-undone", Failed, "change", "change of volume {services} was undone: {detail}"),
         kind_info(S::DiskReplaced, "disk-replaced", Stopped, "disk replacement", "disk of {services} replaced on {node}"),
         kind_info(S::VolumeAttached, "volume-attached", Started, "attachment", "volume {services} attached on {node}"),

@@ -1,0 +1,104 @@
+//! The command `volume import`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::volume::{Outcome, Run, check_not_nested};
+use crate::api::action::ImportVolume;
+use crate::api::{ErrorKind, Note, Warning};
+use crate::cluster::catalog::{self, CatalogError, Edit, Goal, Import, NodeOffers};
+use crate::cluster::status::Timestamp;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::storage::import;
+use crate::daemon::storage::probe::{self, Needs};
+use crate::daemon::storage::volumes::definition;
+use crate::io::task::spawn_blocking;
+use crate::pool_disks::Condition;
+
+/// The time after which the search in this node's pools counts as hung.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Run<'_> {
+    pub(super) async fn import(&self, request: &ImportVolume) -> Outcome {
+        let (name, before) = (self.waiter.name, &self.waiter.before);
+        catalog::check_unused_name(before.catalog(), name)?;
+        let (mut found, condition) = self.find_disks(request).await?;
+        let (disk, size) = (found.disk.clone(), found.settings.size);
+        let warning = match risk(condition, &disk.path) {
+            None => Warning::ImportedInSync { volume: name.into() },
+            Some(risk) if request.force => Warning::ImportForced { risk },
+            Some(risk) => {
+                return Err(
+                    CatalogError::new(format!("{risk}; if no better disk is left, add --force")).next("pool scan PATH")
+                );
+            }
+        };
+        let pool_on = |_: &str| Some(found.settings.pool.clone());
+        let offers = probe::offers(&self.manager, before, Some(&Needs::of(name, &found.settings)), pool_on).await;
+        // A refused import leaves the disk unchanged.
+        plan(&mut Edit::new(before, Timestamp::default(), 0), name, &found, &offers)?;
+        self.manager.check_safety_level().await?;
+        let prepared = spawn_blocking(move || import::prepare(&disk, size)).await;
+        found.generation = prepared.map_err(|_| RequestError::Interrupted)??;
+        self.context.warn(warning);
+        self.context.commit(Goal::Served, |edit| plan(edit, name, &found, &offers)).await?;
+
+        let state = self.waiter.until_served(true).await?;
+        let volume = state.catalog().volume(name)?;
+        self.context.note(Note::Imported {
+            volume: name.into(),
+            path: found.disk.path,
+            snapshots: found.snapshots.len(),
+        });
+        for node in volume.copies.keys().filter(|node| !catalog::is_in_sync(&state, name, node)) {
+            self.context.note(Note::Resyncing { node: node.clone() });
+        }
+        match volume.copies.len() {
+            1 => self.context.warn(Warning::SingleCopy { volume: name.into() }),
+            copies if copies < found.copies => {
+                self.context.warn(Warning::FewerCopies { volume: name.into(), copies, before: found.copies })
+            }
+            _ => {}
+        }
+        self.note_where_served(&state, volume).await;
+        Ok(())
+    }
+
+    async fn find_disks(&self, request: &ImportVolume) -> Result<(Import, Condition), CatalogError> {
+        let (node, state, request) = (Arc::clone(&self.context.node), Arc::clone(&self.waiter.before), request.clone());
+        let search = spawn_blocking(move || import::find(&node, state.catalog(), &request));
+        let hung =
+            |_| CatalogError::of(ErrorKind::Unavailable, "a pool does not respond; name the disk's pool with --pool");
+        tokio::time::timeout(SCAN_TIMEOUT, search).await.map_err(hung)?.map_err(|_| RequestError::Interrupted)?
+    }
+}
+
+fn plan(edit: &mut Edit<'_>, name: &str, found: &Import, offers: &NodeOffers) -> Outcome {
+    if let Some(mount) = &found.settings.mount {
+        let volumes = edit.catalog.volumes.iter();
+        let others = volumes.filter_map(|(name, it)| Some((name.as_str(), it.mount.as_ref()?.directory.as_str())));
+        check_not_nested(&mount.directory, others).map_err(|error| advise_bare(error, name, found))?;
+    }
+    catalog::record_import(edit, name, found, offers).map_err(|error| advise_bare(error, name, found))?;
+    definition::check(name, edit.volume(name)?)
+}
+
+fn advise_bare(error: CatalogError, name: &str, found: &Import) -> CatalogError {
+    match error.next.is_none() && (found.settings.mount.is_some() || found.settings.vip.is_some()) {
+        true => error.next(format!("volume import {name} --disk {} --bare", found.disk.id)),
+        false => error,
+    }
+}
+
+/// Why the import of a disk needs `--force`.
+fn risk(condition: Condition, path: &str) -> Option<String> {
+    Some(match condition {
+        Condition::InSync => return None,
+        Condition::Behind => format!("{path} was not in sync, and may lack acknowledged writes"),
+        Condition::Snapshot => format!("{path} is a snapshot, which lacks all later writes and becomes writable"),
+        Condition::Undescribed => {
+            format!("{path} has no description, so it may be a snapshot or lack acknowledged writes")
+        }
+        Condition::Inconsistent => format!("{path} is Inconsistent, so it is blank or a mixture of old and new blocks"),
+    })
+}

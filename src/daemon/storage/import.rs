@@ -1,0 +1,147 @@
+//! This node's part of `volume import`: finds the disks in its pools, and prepares the one that becomes the volume. It blocks.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::node::Node;
+use super::pools::PoolStorage;
+use crate::api::action::ImportVolume;
+use crate::api::{ErrorKind, build};
+use crate::cluster::catalog::{Catalog, CatalogError, DEFAULT_POOL, Disk, DiskId, DiskRole, Import, Volume};
+use crate::engine::offline::{MetadataLocation, check_resize, read_found_metadata, reset_for_import};
+use crate::metadata::layout::Placement;
+use crate::pool_disks::{Condition, FoundDisk, condition};
+
+/// The number of copies for a disk whose description does not have it.
+const DEFAULT_COPIES: usize = 2;
+
+/// The disks in this node's pools that the catalog does not have.
+struct UnusedDisks {
+    found: Vec<FoundDisk>,
+    /// The record that each would have in the catalog.
+    records: BTreeMap<DiskId, Disk>,
+}
+
+/// Finds what a request asks for. The result lacks the generation, which [`prepare`] returns.
+pub(in crate::daemon) fn find(
+    node: &Node,
+    catalog: &Catalog,
+    request: &ImportVolume,
+) -> Result<(Import, Condition), CatalogError> {
+    let UnusedDisks { found, records } = scan(node, catalog, request.pool.as_deref())?;
+    let mut chosen = choose(&found, node.name(), request)?.clone();
+    let disk = records[&chosen.id].clone();
+    open(node, catalog, &disk, &mut chosen)?;
+    let (mut settings, copies) = match chosen.role() {
+        Some(DiskRole::Copy { settings, copies, .. }) => (Volume::clone(settings), *copies),
+        _ => (build!(Volume { uses_member_tls: true }), DEFAULT_COPIES),
+    };
+    (settings.size, settings.pool) = (chosen.size().unwrap_or_default(), disk.pool.clone().unwrap_or_default());
+    if chosen.metadata.is_some_and(|metadata| metadata.has_checksums) {
+        settings.options.insert("disk.checksums".into(), "on".into());
+    }
+    // Under another name, the services and schedules would compete with those of the original.
+    let is_bare = request.bare || chosen.volume() != request.volume;
+    if is_bare {
+        (settings.mount, settings.vip, settings.schedules, settings.named_schedules) = Default::default();
+        settings.options.retain(|key, _| !key.starts_with("handlers."));
+    }
+    let related = found.iter().filter(|other| other.id != chosen.id && other.is_related_to(&chosen));
+    let snapshots = related.filter_map(|other| match other.role()? {
+        DiskRole::Snapshot { name, record } => {
+            let mut record = (**record).clone();
+            if is_bare {
+                (record.is_scheduled, record.series, record.group) = Default::default();
+            }
+            Some((name.clone(), (record, records[&other.id].clone())))
+        }
+        DiskRole::Copy { .. } => None,
+    });
+    let (snapshots, nodes) = (snapshots.collect(), request.nodes.clone());
+    Ok((
+        build!(Import { node: node.name().into(), disk, settings, snapshots, nodes, copies }),
+        condition(&chosen, &found),
+    ))
+}
+
+fn scan(node: &Node, catalog: &Catalog, only: Option<&str>) -> Result<UnusedDisks, CatalogError> {
+    let all = catalog.pools.keys().map(String::as_str).chain([DEFAULT_POOL]);
+    let pools = only.map_or_else(|| all.filter(|it| catalog.has_pool_on(it, node.name())).collect(), |it| vec![it]);
+    let (mut found, mut records) = (Vec::new(), BTreeMap::new());
+    for pool in pools {
+        for disk in PoolStorage::open(node.state_dir(), catalog, pool)?.scan()? {
+            if catalog.disks().any(|(_, known)| known.id == disk.id) {
+                continue;
+            }
+            let path = disk.path.display().to_string();
+            let volume = disk.description.as_ref().map_or(&disk.label, |it| &it.disk.volume).clone();
+            let record = build!(Disk { id: disk.id, volume, pool: Some(pool.into()), path: path.clone() });
+            if let Some(Disk { path: other, .. }) = records.insert(disk.id, record) {
+                return Err(CatalogError::new(format!("{path} and {other} have the same id; choose one with --pool")));
+            }
+            found.push(disk);
+        }
+    }
+    // Of two snapshots with one name, the later one is kept.
+    found.sort_by_key(FoundDisk::time);
+    Ok(UnusedDisks { found, records })
+}
+
+fn choose<'a>(found: &'a [FoundDisk], node: &str, request: &ImportVolume) -> Result<&'a FoundDisk, CatalogError> {
+    let name = &request.volume;
+    let is_copy = |disk: &FoundDisk| disk.volume() == name && matches!(disk.role(), Some(DiskRole::Copy { .. }));
+    // A disk without a description may be the newer one, from a rollback just before the end.
+    let has_label = |label: &str| label == name || found.iter().any(|it| is_copy(it) && it.label == label);
+    let is_candidate = |disk: &&FoundDisk| match request.disk {
+        Some(id) => disk.id.0 == id.0,
+        None => is_copy(disk) || disk.description.is_none() && has_label(&disk.label),
+    };
+    let error = match (&found.iter().filter(is_candidate).collect::<Vec<_>>()[..], request.disk) {
+        ([only], _) => return Ok(only),
+        ([], Some(id)) => CatalogError::of(ErrorKind::NotFound, format!("no pool on {node} has an unused disk {id}")),
+        ([], None) => CatalogError::of(
+            ErrorKind::NotFound,
+            format!(
+                "no pool on {node} has an unused copy of {name}; run this on the node with the disk, after `shimai pool create` for its storage"
+            ),
+        ),
+        (several, _) => {
+            let ids = several.iter().map(|disk| disk.id.to_string()).collect::<Vec<_>>().join(", ");
+            CatalogError::new(format!("several disks may hold {name}; choose one with --disk: {ids}"))
+        }
+    };
+    Err(error.next("pool scan PATH"))
+}
+
+/// Activates the chosen disk, and reads its metadata.
+fn open(node: &Node, catalog: &Catalog, disk: &Disk, chosen: &mut FoundDisk) -> Result<(), CatalogError> {
+    let (path, pool) = (&disk.path, disk.pool.as_deref().unwrap_or_default());
+    let storage = PoolStorage::open(node.state_dir(), catalog, pool)?;
+    if !storage.exists(disk)? {
+        return Err(CatalogError::new(format!(
+            "the name of {path} does not fit the pool {pool}; create the pool with --thin if and only if the name has `.thin-`"
+        )));
+    }
+    if !storage.is_directory() {
+        storage.activate(disk)?;
+    }
+    if read_found_metadata(&chosen.path).is_none() {
+        // After an interrupted grow, the metadata is at the old end. No volume has this minor.
+        let location = MetadataLocation { path: chosen.path.clone(), placement: Placement::Internal };
+        check_resize(&location, node.run_dir(), u32::MAX, false).map_err(|error| {
+            CatalogError::new(format!(
+                "{error}; the disk begins with a raw image, which you can copy into a new volume"
+            ))
+        })?;
+    }
+    chosen.metadata = read_found_metadata(&chosen.path);
+    Ok(())
+}
+
+/// Makes the disk a good copy without peers, and returns its generation. It fails while a replica has the disk attached.
+pub(in crate::daemon) fn prepare(disk: &Disk, size: u64) -> Result<u64, CatalogError> {
+    // Two imports of one disk must write the same value, because only one is committed. Small values have special meanings.
+    let generation = (disk.id.0 | 0x100) & !1;
+    reset_for_import(Path::new(&disk.path), size, generation).map_err(|error| CatalogError::new(error.to_string()))?;
+    Ok(generation)
+}

@@ -1,0 +1,34 @@
+//! Stores the descriptions of a pool's disks, and lists the disks that the pool has.
+
+use super::{Backend, PoolError, PoolStorage, failed, lvm};
+use crate::cluster::catalog::DiskDescription;
+use crate::pool_disks::{self, FoundDisk};
+
+impl PoolStorage {
+    /// Stores the description of a finished disk.
+    pub(in crate::daemon) fn describe(&self, description: &DiskDescription) -> Result<(), PoolError> {
+        let disk = &description.disk;
+        match self.backend_owning(disk)? {
+            Backend::Directory(pool) => {
+                let path = pool.file(disk);
+                pool_disks::directory::describe(&path, description).map_err(failed("describe", &path))
+            }
+            Backend::Lvm(pool) => {
+                let name = pool.qualified(&lvm::volume_name(disk));
+                let Some(volume) = pool.finished_volume(disk)? else { return Err(PoolError::MissingVolume { name }) };
+                Ok(pool_disks::lvm::describe(&name, &volume.tags, description)?)
+            }
+        }
+    }
+
+    /// Lists the finished disks, including those that the catalog does not have.
+    pub(in crate::daemon) fn scan(&self) -> Result<Vec<FoundDisk>, PoolError> {
+        // An unmounted pool must not look empty.
+        self.usage()?;
+        match self.backend()? {
+            Backend::Directory(pool) if !pool.path.exists() => Ok(Vec::new()),
+            Backend::Directory(pool) => pool_disks::directory::scan(&pool.path).map_err(failed("read", &pool.path)),
+            Backend::Lvm(pool) => Ok(pool_disks::lvm::scan(pool.group, Some(pool.thin_pool.unwrap_or_default()))?),
+        }
+    }
+}

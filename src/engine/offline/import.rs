@@ -1,0 +1,53 @@
+//! The metadata of a pool disk that no cluster knows: reads it for `pool scan`, and prepares it for `volume import`.
+
+use std::fs::File;
+use std::io::{Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use super::{MetadataLocation, OfflineError, with_device};
+use crate::metadata::METADATA_BLOCK_BYTES;
+use crate::metadata::layout::{Placement, superblock_offset};
+use crate::metadata::superblock::{DeviceFlags, Superblock, UnverifiedSuperblock};
+use crate::model::generation_id::GenerationId;
+use crate::model::units::SECTOR_BYTES;
+
+/// What the superblock of a disk says about its data.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FoundMetadata {
+    /// The size of the data in bytes; 0 if the disk was never used.
+    pub(crate) size: u64,
+    pub(crate) is_consistent: bool,
+    pub(crate) is_up_to_date: bool,
+    pub(crate) has_checksums: bool,
+}
+
+/// Reads the internal metadata of a disk without locking it. It blocks.
+pub(crate) fn read_found_metadata(path: &Path) -> Option<FoundMetadata> {
+    let (mut file, mut block) = (File::open(path).ok()?, [0; METADATA_BLOCK_BYTES]);
+    let bytes = file.seek(SeekFrom::End(0)).ok()?;
+    file.read_exact_at(&mut block, superblock_offset(Placement::Internal, bytes)?).ok()?;
+    let (superblock, _) = UnverifiedSuperblock::decode(&block).ok()?.judge(Placement::Internal, bytes).ok()?;
+    Some(FoundMetadata {
+        size: superblock.effective_size_sectors * SECTOR_BYTES,
+        is_consistent: superblock.flags.contains(DeviceFlags::CONSISTENT),
+        is_up_to_date: superblock.flags.contains(DeviceFlags::WAS_UP_TO_DATE),
+        has_checksums: block[0xE40] != 0,
+    })
+}
+
+/// Makes a disk UpToDate with `generation`, without peers or an owner. Only its superblock is written, and its checksums stay
+/// valid. It blocks.
+pub(crate) fn reset_for_import(path: &Path, size: u64, generation: u64) -> Result<(), OfflineError> {
+    let location = MetadataLocation { path: path.to_owned(), placement: Placement::Internal };
+    with_device(&location, false, async |device| {
+        let (_, layout) = device.read_superblock().await?;
+        let mut superblock = Superblock::fresh(&layout);
+        superblock.generations.current = GenerationId(generation);
+        superblock.effective_size_sectors = size / SECTOR_BYTES;
+        superblock.flags.insert(DeviceFlags::CONSISTENT | DeviceFlags::WAS_UP_TO_DATE);
+        device.check_valid(&superblock)?;
+        device.forget_owner();
+        device.write_superblock(&layout, &superblock).await
+    })
+}

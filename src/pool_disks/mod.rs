@@ -1,0 +1,108 @@
+//! The disks in a directory or an LVM volume group, and the descriptions that are stored with them. It needs no daemon and no
+//! cluster log. All functions block.
+//!
+//! A description is outside the image, so writing it never interferes with a replica, and a volume's client cannot forge it.
+//!
+//! Not here: its contents (`cluster::catalog`), and allocating disks (`daemon`).
+
+pub(crate) mod directory;
+pub(crate) mod lvm;
+mod ranking;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+pub(crate) use self::ranking::{Condition, condition, is_newest};
+use crate::cluster::catalog::{DiskDescription, DiskId, DiskRole};
+use crate::engine::offline::{FoundMetadata, read_found_metadata};
+
+/// A finished disk of a pool.
+#[derive(Clone, Debug)]
+pub(crate) struct FoundDisk {
+    pub(crate) id: DiskId,
+    /// The beginning of the volume's name, as the disk's own name has it.
+    pub(crate) label: String,
+    pub(crate) path: PathBuf,
+    /// `None` if it is missing or damaged.
+    pub(crate) description: Option<DiskDescription>,
+    /// `None` if the disk has none, or is an inactive logical volume.
+    pub(crate) metadata: Option<FoundMetadata>,
+    /// When a file was last written, in seconds since 1970.
+    pub(crate) modified: Option<u64>,
+}
+
+/// Why the disks of a pool cannot be listed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ScanError {
+    #[error("cannot read {}: {}", .path.display(), .source)]
+    Directory { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Lvm(#[from] lvm::LvmError),
+}
+
+impl FoundDisk {
+    fn read(id: DiskId, label: &str, path: PathBuf, stored: &[u8]) -> Self {
+        let (description, metadata) = (decode(stored).filter(|it| it.disk.id == id), read_found_metadata(&path));
+        let modified = path.metadata().ok().filter(|it| it.is_file()).and_then(|it| it.modified().ok());
+        let modified = modified.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()).map(|it| it.as_secs());
+        Self { id, label: label.to_owned(), path, description, metadata, modified }
+    }
+
+    /// The name of the volume.
+    pub(crate) fn volume(&self) -> &str {
+        self.description.as_ref().map_or(&self.label, |description| &description.volume)
+    }
+
+    pub(crate) fn role(&self) -> Option<&DiskRole> {
+        self.description.as_ref().map(|description| &description.role)
+    }
+
+    /// Whether both are known to be disks of one volume.
+    pub(crate) fn is_related_to(&self, other: &Self) -> bool {
+        self.description.as_ref().zip(other.description.as_ref()).is_some_and(|(a, b)| a.volume_id == b.volume_id)
+    }
+
+    /// The size of the data in bytes. The metadata of a copy shows a grow before its description does.
+    pub(crate) fn size(&self) -> Option<u64> {
+        let stored = self.metadata.map(|metadata| metadata.size).filter(|size| *size > 0);
+        match self.role() {
+            Some(DiskRole::Snapshot { record, .. }) => Some(record.size),
+            Some(DiskRole::Copy { settings, .. }) => stored.or(Some(settings.size)),
+            None => stored,
+        }
+    }
+
+    /// When a snapshot was taken, or when any other file was last written.
+    pub(crate) fn time(&self) -> Option<u64> {
+        match self.role() {
+            Some(DiskRole::Snapshot { record, .. }) => Some(record.at.0),
+            _ => self.modified,
+        }
+    }
+}
+
+/// Lists the disks in a directory, or in the volume group that `/dev/GROUP` names.
+pub(crate) fn scan(path: &Path) -> Result<Vec<FoundDisk>, ScanError> {
+    match path.file_name().and_then(|name| name.to_str()).filter(|_| path.parent() == Some(Path::new("/dev"))) {
+        Some(group) => Ok(lvm::scan(group, None)?),
+        None => directory::scan(path).map_err(|source| ScanError::Directory { path: path.to_owned(), source }),
+    }
+}
+
+/// One line of JSON, and one with its CRC-32C.
+fn encode(description: &DiskDescription) -> Vec<u8> {
+    let json = serde_json::to_string(description).expect("all keys are text");
+    format!("{json}\n{:08x}\n", crc32c::crc32c(json.as_bytes())).into_bytes()
+}
+
+fn decode(stored: &[u8]) -> Option<DiskDescription> {
+    let (json, checksum) = str::from_utf8(stored).ok()?.trim_end().split_once('\n')?;
+    let is_intact = u32::from_str_radix(checksum, 16) == Ok(crc32c::crc32c(json.as_bytes()));
+    serde_json::from_str(json).ok().filter(|it: &DiskDescription| is_intact && it.is_supported())
+}
+
+fn is_stored(stored: &[u8], description: &DiskDescription) -> bool {
+    decode(stored).is_some_and(|stored| stored.has_same_facts(description))
+}

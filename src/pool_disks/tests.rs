@@ -1,0 +1,1 @@
+//! Tests of the stored descriptions, and of the comparison of disks.
