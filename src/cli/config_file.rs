@@ -10,6 +10,7 @@ use super::administer::run_admin_command;
 use super::arguments::{Arguments, Common};
 use super::client::{manager_request, run_manager_command};
 use super::json;
+use super::storage::{fetch_view, saved};
 use crate::cluster::commands;
 use crate::cluster::commands::{AdminOperation, ParsedCommand};
 use crate::cluster::configuration::Configuration;
@@ -34,12 +35,21 @@ fn save(common: &Common, file: &str, is_xml: bool, is_json: bool) -> anyhow::Res
         Ok(text) => text,
         Err(failure) => return Ok(json::report_failure(failure, is_json)),
     };
+    // A daemon of release 0.1.0 has no catalog.
+    let storage =
+        fetch_view(&common.socket(), common.deadline(false)).map(|view| saved::as_comments(&view)).unwrap_or_default();
+    let text = if is_xml { text } else { text + &storage };
     files::replace_privately(Path::new(file), text.as_bytes()).with_context(|| format!("cannot write {file}"))?;
     if is_json {
         json::print(&serde_json::json!({ "changed": false, "file": file }));
         return Ok(0);
     }
     tell!("the configuration was saved to {file}; restore it with `shimai config load {file} --replace`");
+    if !storage.is_empty() {
+        tell!(
+            "that command creates no pools, volumes or schedules; on a new cluster, first run `shimai volume import` or `shimai volume create --from-backup`"
+        );
+    }
     Ok(0)
 }
 

@@ -6,6 +6,7 @@ mod flags;
 mod output;
 mod released;
 mod request;
+pub(super) mod saved;
 mod scan;
 mod snapshot_name;
 
