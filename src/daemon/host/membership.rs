@@ -1,7 +1,8 @@
 //! Whether this node belongs to a cluster, and access to its cluster manager.
 
+use std::collections::BTreeMap;
 use std::fs::DirBuilder;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,6 +27,9 @@ pub(in crate::daemon) struct MemberFile {
     pub(in crate::daemon) others: Vec<SocketAddr>,
     /// The resources that an operator has promoted outside the cluster. The manager does not run while there are any.
     pub(in crate::daemon) alone: Vec<String>,
+    /// The member's former IP addresses that volumes may still have stored, each with the one that replaces it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(in crate::daemon) moved: BTreeMap<IpAddr, IpAddr>,
 }
 
 impl MemberFile {
@@ -35,6 +39,18 @@ impl MemberFile {
         let path = directory(node).join(Self::FILE);
         let text = std::fs::read(&path).map_err(|error| cluster_error(format!("{}: {error}", path.display())))?;
         serde_json::from_slice(&text).map_err(|error| cluster_error(format!("{}: {error}", path.display())))
+    }
+
+    /// Changes the addresses on which the member listens. The IP addresses that are new replace those that go, in order.
+    pub(in crate::daemon) fn move_to(&mut self, addresses: &[SocketAddr]) {
+        let only_in = |one: &[SocketAddr], other: &[SocketAddr]| -> Vec<IpAddr> {
+            one.iter().map(SocketAddr::ip).filter(|ip| other.iter().all(|it| it.ip() != *ip)).collect()
+        };
+        for (old, new) in only_in(&self.listen, addresses).into_iter().zip(only_in(addresses, &self.listen)) {
+            self.moved.values_mut().filter(|earlier| **earlier == old).for_each(|earlier| *earlier = new);
+            self.moved.insert(old, new);
+        }
+        self.listen = addresses.to_vec();
     }
 
     pub(in crate::daemon) fn write(&self, node: &Node) -> Result<(), RequestError> {

@@ -16,7 +16,7 @@ use crate::io::files;
 /// The name of the copy in the member's directory.
 pub(in crate::daemon) const FILE: &str = "identity-backup.json";
 
-/// Files that never change after a member has joined. An arbiter has no `authority.key`.
+/// Files that only `cluster rebuild` changes after a member has joined. An arbiter has no `authority.key`.
 const CREDENTIALS: [&str; 4] = ["member.key", "member.pem", "authority.pem", "authority.key"];
 
 /// The contents of each file, by name.
@@ -74,6 +74,14 @@ impl IdentityBackup {
             }
         }
         Ok(())
+    }
+}
+
+/// Durably removes the stored copy, before a credential is replaced.
+pub(super) fn remove(dir: &Path) -> io::Result<()> {
+    match fs::remove_file(dir.join(FILE)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => fs::File::open(dir)?.sync_all(),
     }
 }
 

@@ -29,6 +29,7 @@ use crate::daemon::host::node::ShutdownPhase;
 use crate::daemon::member;
 use crate::io::task::spawn_blocking;
 use crate::io::{date::date, files};
+use crate::manager::consensus::NewAddresses;
 use crate::manager::{Manager, joining};
 
 /// The pause before the store, or a rejoin, is tried again.
@@ -62,6 +63,8 @@ pub(in crate::daemon) enum StartOutcome {
 pub(in crate::daemon) struct StoreRecovery {
     /// Held while the member's files are restored.
     supervisor: Mutex<Supervisor>,
+    /// Held during `cluster rebuild` and `cluster readdress`.
+    pub(in crate::daemon) commands: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -97,6 +100,14 @@ pub(in crate::daemon) fn repair_files(node: &Node, supervisor_id: u64, are_accep
     }
     let current = supervisor.backup.insert(IdentityBackup::take(&dir)?);
     if stored.as_ref() == Some(current) { Ok(()) } else { current.save(&dir) }
+}
+
+/// Changes the member file while the supervisor does not.
+pub(super) fn edit_member_file(node: &Node, change: impl FnOnce(&mut MemberFile)) -> Result<(), RequestError> {
+    let _supervisor = lock_ignoring_poison(&node.recovery.supervisor);
+    let mut file = MemberFile::read(node)?;
+    change(&mut file);
+    file.write(node)
 }
 
 /// Restarts the manager as often as necessary. Ends when the manager is stopped on request.
@@ -192,7 +203,10 @@ async fn rejoin(node: &Node, reason: &str) -> bool {
         }
         // Each rejoin changes the voters, so none is requested before the new store can be written.
         probe(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-        joining::rejoin(&dir, &others, None).await.map_err(|error| error.to_string())
+        let NewAddresses(mut new) = NewAddresses::read(&dir);
+        let own = new.remove(node.name());
+        let others: Vec<SocketAddr> = new.into_values().flatten().chain(others).collect();
+        joining::rejoin(&dir, &others, own).await.map_err(|error| error.to_string())
     };
     let Err(error) = attempt.await else {
         tracing::warn!("this node has rejoined its cluster with an empty store: {reason}");

@@ -9,14 +9,18 @@ pub(super) mod member_backup;
 pub(super) mod member_recovery;
 pub(super) mod node;
 pub(super) mod promote_alone;
+pub(super) mod readdress;
+pub(super) mod rebuild;
 pub(super) mod replacement;
 pub(super) mod volume_definitions;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::mpsc::unbounded_channel;
+use tokio::task::JoinSet;
 
 use self::member_recovery::StartOutcome;
 use self::node::Node;
@@ -28,11 +32,15 @@ use crate::daemon::host::node::ShutdownPhase;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::resources::operate;
 use crate::io::device_stack;
-use crate::io::task::spawn;
+use crate::io::task::{boxed, spawn};
 use crate::manager::agents::AgentHost;
 use crate::manager::consensus::{self, StartError};
 use crate::manager::joining::StoreError;
 use crate::manager::{Manager, Settings};
+use crate::replica::event::Command;
+
+/// How long a Primary without a manager may take to step down cleanly.
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The write lock of a node's manager. While it is held, requests wait instead of finding no manager.
 type ManagerSlot<'a> = tokio::sync::RwLockWriteGuard<'a, Option<Arc<Manager>>>;
@@ -140,6 +148,14 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
         Err(error @ (StartError::Store(_) | StartError::Identity(_) | StartError::Log(_))) => {
             return Ok(StartOutcome::Unusable(error.to_string()));
         }
+        Err(StartError::Socket(error)) => {
+            let name = node.name();
+            let message = format!(
+                "this node cannot listen for the other members: {error}; if its address has changed, run `shimai cluster readdress {name}=IP`, and otherwise restart shimaid"
+            );
+            node.store_error.report(message.clone());
+            return Err(cluster_error(message));
+        }
         Err(error) => return Err(cluster_error(error.to_string())),
     };
     node.resync_hook.get_or_init(|| crate::daemon::storage::snapshots::resync_hook(node));
@@ -155,6 +171,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
     spawn(calls::serve(Arc::downgrade(node), rollout_calls));
     spawn(crate::daemon::storage::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::volumes::keep_descriptions(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(readdress::move_replication_addresses(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::resources::clients::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::export_port::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::attachments::run(Arc::downgrade(node), Arc::downgrade(&manager)));
@@ -177,15 +194,25 @@ pub(super) async fn stop(node: &Arc<Node>) -> Result<(), RequestError> {
     if let Some(manager) = manager {
         manager.stop().await;
     }
-    let mut result = Ok(());
-    for (name, manager_link) in node.unmanage_all() {
-        if let Err(error) = operate::bring_down(node, &name, &ReplySink::discarding()).await {
-            // It is still up, so the next attempt must find it.
-            node.manage(&name, manager_link);
-            result = result.and(Err(error));
+    let names = node.managed_names().into_iter();
+    let stops: JoinSet<_> = names.map(|name| boxed(bring_down(Arc::clone(node), name))).collect();
+    stops.join_all().await.into_iter().collect()
+}
+
+/// Brings down a resource whose manager has stopped. It stays listed until then, so that another attempt finds it.
+async fn bring_down(node: Arc<Node>, name: String) -> Result<(), RequestError> {
+    if let Some(running) = node.find(&name) {
+        let out = ReplySink::discarding();
+        let mut down = std::pin::pin!(operate::bring_down(&node, &name, &out));
+        if let Ok(result) = tokio::time::timeout(DEMOTION_TIMEOUT, &mut down).await {
+            result?;
+        } else {
+            // A Primary that has lost a peer or its lease waits for the manager's decision, which will not come.
+            tokio::join!(down, running.command(Command::Abdicate)).0?;
         }
     }
-    result
+    node.unmanage_one(&name);
+    Ok(())
 }
 
 /// Moves this node's services to other nodes before the daemon exits.

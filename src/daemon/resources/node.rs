@@ -124,9 +124,9 @@ impl Node {
         self.managed().remove(name);
     }
 
-    /// Removes all resources from the cluster manager's control, and returns them.
-    pub(in crate::daemon) fn unmanage_all(&self) -> Vec<(String, ManagerLink)> {
-        std::mem::take(&mut *self.managed()).into_iter().collect()
+    /// The resources that the cluster manager has started.
+    pub(in crate::daemon) fn managed_names(&self) -> Vec<String> {
+        self.managed().keys().cloned().collect()
     }
 
     /// Whether grants control promotion of the resource. Returns `None` unless the cluster manager runs it.

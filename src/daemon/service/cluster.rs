@@ -105,7 +105,10 @@ pub(super) async fn execute(
     out: &Arc<ReplySink>,
 ) -> Result<AdminReply, Failure> {
     if let Some(wanted) = membership_command(arguments)? {
-        return change_members(node, wanted, arguments).await;
+        return match commands::recovery_command(arguments) {
+            Some(command) => Ok(super::cluster_recovery::perform(node, command).await?),
+            None => change_members(node, wanted, arguments).await,
+        };
     }
     execute_as(node, &Caller::local(node, 0), arguments, out).await
 }
@@ -424,21 +427,23 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
     Ok("this node has left the cluster; its volumes are down, and their data is unchanged".to_owned())
 }
 
+/// Parses a member's address, whose port is optional.
+pub(super) fn parse_address(text: &str) -> Result<SocketAddr, RequestError> {
+    let address = text.parse().or_else(|_| text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, PORT)));
+    address.map_err(|_| RequestError::Cluster {
+        message: format!("invalid address {text:?}: expected a form such as 10.0.0.1 or 10.0.0.1:{PORT}"),
+        is_usage: true,
+        next: None,
+    })
+}
+
 fn new_member(
     node: &Node,
     kind: MemberKind,
     arguments: &[String],
     destination: SocketAddr,
 ) -> Result<NewMember, RequestError> {
-    let address = |text: &String| {
-        let address = text.parse().or_else(|_| text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, PORT)));
-        address.map_err(|_| RequestError::Cluster {
-            message: format!("invalid address {text:?}: expected a form such as 10.0.0.1 or 10.0.0.1:{PORT}"),
-            is_usage: true,
-            next: None,
-        })
-    };
-    let mut addresses = arguments.iter().map(address).collect::<Result<Vec<_>, _>>()?;
+    let mut addresses = arguments.iter().map(|text| parse_address(text)).collect::<Result<Vec<_>, _>>()?;
     if addresses.is_empty() {
         addresses.extend(replication_address(node).or_else(|| address_towards(destination)));
     }

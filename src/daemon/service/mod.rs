@@ -3,6 +3,7 @@
 mod call;
 pub(super) mod cluster;
 mod cluster_json;
+mod cluster_recovery;
 pub(super) mod force;
 pub(super) mod query;
 mod released;

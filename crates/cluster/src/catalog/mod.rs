@@ -46,6 +46,7 @@ mod snapshot_retention;
 mod snapshots;
 mod steps;
 mod submission;
+mod survivor;
 #[cfg(test)]
 mod tests;
 mod users;
@@ -109,6 +110,7 @@ pub use snapshots::{
 };
 pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_of};
 pub use submission::{Repetition, Submission, Submitted, Target};
+pub use survivor::{SurvivingCopy, SurvivingDisk, Survivor, move_replication_addresses};
 pub use users::{
     VolumeMounts, active_services, begin_restore, check_no_failed_stop, contents_id, is_running, updated_clients,
 };

@@ -69,7 +69,7 @@ fn admin_outcome(membership: MembershipCommand) -> Result<HandlerOutcome, Comman
     Ok(HandlerOutcome::Admin(AdminOperation::Membership(membership)))
 }
 
-fn addresses(cursor: &mut ArgumentCursor<'_>) -> Result<Vec<String>, CommandError> {
+pub(super) fn addresses(cursor: &mut ArgumentCursor<'_>) -> Result<Vec<String>, CommandError> {
     let mut found = Vec::new();
     while let Some(argument) = cursor.option("--address", "an address")? {
         found.push(argument.text.to_owned());

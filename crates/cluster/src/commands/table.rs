@@ -8,7 +8,7 @@ use super::error::{CommandError, unknown};
 use super::service_control::ServiceOperation;
 use super::{
     HandlerOutcome, admin_operation, alert, conditional, constraint, create, fencing_level, membership, node, property,
-    resource, resource_set, rule, service, template,
+    recovery, resource, resource_set, rule, service, template,
 };
 use crate::configuration::options::{META, OptionRow, PROPERTIES};
 
@@ -76,6 +76,10 @@ pub const COMMANDS: &[CommandSpec] = commands! {
         "Serves a replicated volume on this node without quorum. Name all missing members and make sure that they are off, or two nodes will write. The cluster manager stops on this node." "data --alone b c";
     "cluster resume" "" membership::resume,
         "Restarts the cluster manager on this node after `cluster promote --alone`." "";
+    "cluster readdress" "NODE=IP[:PORT]..." recovery::readdress,
+        "Changes the addresses of members, also without quorum. Run the same command on every member. Name a member twice to give it two addresses." "a=10.0.1.1 b=10.0.1.2";
+    "cluster rebuild" "--confirm NAME [--address IP[:PORT]]... [--dry-run]" recovery::rebuild,
+        "Makes this node the only member after the majority is lost for good. Pools, volumes, snapshots, schedules and the configuration stay. With --dry-run, it only shows which copies may lack writes." "--confirm lab";
     "cluster destroy" "--confirm NAME [--force]" membership::destroy,
         "Deletes the cluster state on this node. Confirm with the cluster's name. Volumes and their data are kept." "--confirm lab";
     "quorum status" "" membership::votes,

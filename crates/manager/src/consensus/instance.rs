@@ -47,8 +47,9 @@ impl RaftInstance {
         };
         let heartbeat = settings.timing.heartbeat;
         let superseded = channels.is_superseded.clone();
+        let listen = channels.listen.borrow().clone();
         let (transport, requests) =
-            Transport::start(tls, local_identity, &settings.listen, heartbeat, superseded, log.is_stalled())?;
+            Transport::start(tls, local_identity, &listen, heartbeat, superseded, log.is_stalled())?;
         let transport = Arc::new(transport);
         let (state, index) = (machine.state(), machine.index());
         let (members, directory) = watch::channel(BTreeMap::new());
@@ -73,7 +74,7 @@ impl RaftInstance {
         let known = state.borrow().members.clone();
         let known = if has_reached(&known, head.number) { known } else { head.members };
         transport.require_catalog_of(&state.borrow());
-        transport.update_members(&known);
+        transport.update_members(&channels.new_addresses.borrow().added_to(&known));
         members.send_replace(known);
         let inner = Arc::new(Inner {
             settings,
@@ -105,6 +106,7 @@ impl RaftInstance {
         tasks.spawn(boxed(Arc::clone(&inner).send_heartbeats(alarm)));
         tasks.spawn(boxed(Arc::clone(&inner).reconcile_voters()));
         tasks.spawn(boxed(Arc::clone(&inner).announce_incarnation()));
+        tasks.spawn(boxed(Arc::clone(&inner).record_new_addresses()));
         tasks.spawn(boxed(Arc::clone(&inner).leave_on_failure()));
         tasks.spawn(boxed(Arc::clone(&inner).trim_history()));
         tasks.spawn(boxed(Arc::clone(&inner).compact_log()));
@@ -124,6 +126,8 @@ impl Inner {
     /// Keeps the transport's member list in step with the log.
     async fn track_members(self: Arc<Self>, members: watch::Sender<BTreeMap<String, Member>>) {
         let mut state = self.state.clone();
+        let mut new_addresses = self.channels.new_addresses.subscribe();
+        new_addresses.mark_changed();
         let mut has_caught_up = false;
         loop {
             let latest = Arc::clone(&state.borrow_and_update());
@@ -131,10 +135,13 @@ impl Inner {
             has_caught_up |= has_reached(&latest.members, self.number);
             if has_caught_up && !latest.members.is_empty() && *members.borrow() != latest.members {
                 members.send_replace(latest.members.clone());
-                self.transport.update_members(&latest.members);
+                self.transport.update_members(&new_addresses.borrow().added_to(&latest.members));
             }
-            if state.changed().await.is_err() {
-                return;
+            tokio::select! {
+                result = state.changed() => if result.is_err() { return },
+                Ok(()) = new_addresses.changed() => {
+                    self.transport.update_members(&new_addresses.borrow().added_to(&members.borrow()));
+                }
             }
         }
     }
@@ -142,6 +149,8 @@ impl Inner {
     /// Records this incarnation in the log. Shuts Raft down if the log has a later one, or one from a copy of this
     /// member.
     async fn announce_incarnation(self: Arc<Self>) {
+        // Volumes start after this entry, and listen on the address that the log has.
+        self.announce_addresses().await;
         let entry = Entry::Start { node: self.node.clone(), incarnation: self.incarnation };
         loop {
             match self.propose(entry.clone()).await {

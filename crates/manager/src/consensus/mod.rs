@@ -10,6 +10,7 @@
 //!
 //! Not here: storage (`store`), networking (`transport`), and joining a cluster (`joining`).
 
+mod addresses;
 mod ballots;
 mod candidacy;
 mod dispatch;
@@ -48,6 +49,7 @@ use super::store::{LogStore, StateMachine, Store, StoreError, Types};
 pub use super::transport::{CallError, DataConnection, PathState, PathStatus, RejectedCaller};
 use super::transport::{Lane, RequestFailure, Transport};
 use crate::Boxed;
+pub use addresses::NewAddresses;
 use instance::RaftInstance;
 pub use proposals::{ConfirmError, ProposeError};
 use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Refusal};
@@ -228,6 +230,11 @@ pub(super) struct Channels {
     store_failure: watch::Sender<Option<String>>,
     calls: mpsc::Sender<MemberCall>,
     pub(super) invitations: Arc<Invitations>,
+    /// The addresses on which the next Raft instance listens.
+    listen: watch::Sender<Vec<SocketAddr>>,
+    new_addresses: watch::Sender<NewAddresses>,
+    /// Held while `new_addresses` is stored.
+    address_file: Arc<Mutex<()>>,
 }
 
 impl fmt::Debug for Consensus {
@@ -253,6 +260,9 @@ impl Consensus {
             store_failure: watch::Sender::default(),
             calls,
             invitations: Arc::default(),
+            listen: watch::Sender::new(settings.listen.clone()),
+            new_addresses: watch::Sender::new(NewAddresses::read(&settings.folder)),
+            address_file: Arc::default(),
         };
         let node = store.header.node.clone();
         let instance = RwLock::new(RaftInstance::start(settings, store, channels, None).await?);

@@ -112,7 +112,11 @@ impl Inner {
         }
     }
 
-    async fn propose_to(&self, node: &str, entry: &Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
+    pub(super) async fn propose_to(
+        &self,
+        node: &str,
+        entry: &Entry,
+    ) -> Result<(u64, Result<(), Refusal>), ProposeError> {
         let unknown = |error: &dyn std::fmt::Display| ProposeError::Unknown(error.to_string());
         let body = serde_json::to_vec(entry).map_err(|error| unknown(&error))?;
         match self.transport.request(node, lane_for(&body), "propose", body, PROPOSAL_TIMEOUT).await {

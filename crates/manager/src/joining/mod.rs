@@ -6,6 +6,7 @@
 //! rejoin                                  gives a member with a lost or obsolete store a new number
 //! Consensus::dismiss                      removes a member's vote, then the member
 //! Consensus::go_alone                     continues alone when the other of two voters is dead
+//! StoppedMember::rebuild                  continues alone when an operator has given up all other members
 //! ```
 //!
 //! Each can be interrupted at any point and repeated. A node belongs to a cluster once its store exists, and that is
@@ -13,6 +14,7 @@
 //! number, because a member gets its vote only after it has the log.
 
 mod admission;
+mod rebuild;
 mod token;
 
 use std::collections::BTreeMap;
@@ -37,6 +39,7 @@ use super::transport::{Frame, FrameKind, HANDSHAKE_TIMEOUT};
 use crate::Boxed;
 pub(super) use admission::Invitations;
 pub use admission::{AdmissionError, Invitation};
+pub use rebuild::{RebuildError, StoppedMember};
 use shimai_cluster::state::{Charter, Entry, Incarnation, Member, MemberKind};
 use shimai_io::random::random_u64;
 pub use token::{JoinToken, TokenError};

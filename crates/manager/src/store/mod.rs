@@ -13,6 +13,7 @@ mod record;
 mod snapshot;
 mod spare_state;
 mod state_machine;
+mod stopped;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +37,7 @@ use shimai_cluster::state::{Charter, Entry, Incarnation, Refusal};
 use shimai_io::random::random_u64;
 pub use state_machine::AppliedEntry;
 pub(crate) use state_machine::StateMachine;
+pub(crate) use stopped::StoppedStore;
 
 openraft::declare_raft_types!(
     /// The type configuration for openraft.
@@ -211,17 +213,7 @@ impl Store {
         let (mut journal, mut log) = read_log(dir)?;
         journal.activate(log.header.epoch).map_err(StoreError::at(&path, "write"))?;
         if log.header.epoch != epoch {
-            let last = log.last();
-            let voted = log.vote.map_or(0, |vote| vote.leader_id().term);
-            let term = voted.max(last.map_or(0, |last| last.leader_id.term));
-            let next = last.map_or(0, |last| last.index + 1);
-            let mut changes = vec![LogChange::Charter(epoch)];
-            changes.extend(sole_voter_changes(
-                log.header.number,
-                term,
-                next,
-                vec![Entry::Rewrite { charter: epoch, dead }],
-            ));
+            let changes = new_epoch_changes(&log, epoch, vec![Entry::Rewrite { charter: epoch, dead }]);
             journal.append(&changes).map_err(StoreError::at(&path, "write"))?;
             changes.into_iter().for_each(|change| log.apply(change));
         }
@@ -240,6 +232,17 @@ impl Store {
         };
         Self { log: LogStore::new(Arc::new(shared)), machine, header }
     }
+}
+
+/// The changes that make the member of `log` the only voter of `epoch`, and append `entries`.
+fn new_epoch_changes(log: &MemoryLog, epoch: Charter, entries: Vec<Entry>) -> Vec<LogChange> {
+    let last = log.last();
+    let voted = log.vote.map_or(0, |vote| vote.leader_id().term);
+    let term = voted.max(last.map_or(0, |last| last.leader_id.term));
+    let next = last.map_or(0, |last| last.index + 1);
+    let mut changes = vec![LogChange::Charter(epoch)];
+    changes.extend(sole_voter_changes(log.header.number, term, next, entries));
+    changes
 }
 
 /// The changes that make member `number` the only voter in the term after `term`, and append `entries` after that

@@ -176,7 +176,7 @@ pub(super) struct LocalIdentity {
 pub(super) struct Transport {
     shared: Arc<TransportShared>,
     peers: Mutex<BTreeMap<String, Peer>>,
-    listening: Mutex<JoinSet<()>>,
+    listening: Mutex<BTreeMap<SocketAddr, JoinSet<()>>>,
 }
 
 /// The state shared by all connections.
@@ -239,22 +239,38 @@ impl Transport {
             member_connected: Notify::new(),
             inbox,
         });
-        let mut listening = JoinSet::new();
-        for address in listen {
+        let transport = Self { shared, peers: Mutex::default(), listening: Mutex::default() };
+        transport.listen_on(listen)?;
+        Ok((transport, requests))
+    }
+
+    /// Listens on these addresses too.
+    pub(super) fn listen_on(&self, addresses: &[SocketAddr]) -> Result<(), SocketError> {
+        let mut listening = lock_ignoring_poison(&self.listening);
+        for address in addresses {
+            if listening.contains_key(address) {
+                continue;
+            }
             let socket = tcp::listener(*address, &StreamOptions::default())?;
             tcp::set_nonblocking(&socket, true)?;
             let listener = tokio::net::TcpListener::from_std(socket.into());
             let listener = listener.map_err(|source| SocketError::System { action: "listen for members", source })?;
-            listening.spawn(listener::listen(Arc::clone(&shared), listener));
+            listening.entry(*address).or_default().spawn(listener::listen(Arc::clone(&self.shared), listener));
         }
-        Ok((Self { shared, peers: Mutex::default(), listening: Mutex::new(listening) }, requests))
+        Ok(())
+    }
+
+    pub(super) fn listening_addresses(&self) -> Vec<SocketAddr> {
+        lock_ignoring_poison(&self.listening).keys().copied().collect()
     }
 
     /// Closes all connections, and releases the listening addresses.
     pub(super) async fn close(&self) {
         lock_ignoring_poison(&self.peers).clear();
-        let mut listening = std::mem::take(&mut *lock_ignoring_poison(&self.listening));
-        listening.shutdown().await;
+        let listening = std::mem::take(&mut *lock_ignoring_poison(&self.listening));
+        for mut task in listening.into_values() {
+            task.shutdown().await;
+        }
     }
 
     /// Updates the member list: connects to new members, and disconnects from removed ones.

@@ -1,0 +1,54 @@
+//! The store of a member whose manager is not running, as `cluster rebuild` and `cluster readdress` need it.
+
+use std::path::{Path, PathBuf};
+
+use openraft::EntryPayload;
+
+use super::journal::{Journal, LogChange, MemoryLog};
+use super::{DirectoryLock, StateMachine, StoreError, lock_directory, new_epoch_changes, read_log};
+use shimai_cluster::state::{Charter, ClusterState, Entry, LeaderId, Member};
+
+/// A locked store, and the state after its last entry.
+#[derive(Debug)]
+pub(crate) struct StoppedStore {
+    /// It includes the entries that are not known to be committed, because the other members may have applied them.
+    pub(crate) state: ClusterState,
+    path: PathBuf,
+    journal: Journal,
+    log: MemoryLog,
+    _lock: DirectoryLock,
+}
+
+impl StoppedStore {
+    /// Reads the store, and changes nothing.
+    pub(crate) fn open(dir: &Path) -> Result<Self, StoreError> {
+        let (lock, path) = (lock_directory(dir)?, dir.join("log"));
+        let (journal, log) = read_log(dir)?;
+        let machine = StateMachine::open(dir, log.header.number, log.purged)?;
+        let mut state = ClusterState::clone(&machine.state().borrow());
+        let next = machine.index().borrow().map_or(0, |applied| applied + 1);
+        for (_, entry) in log.entries.range(next..) {
+            let (leader, EntryPayload::Normal(change)) = (entry.log_id.leader_id, &entry.payload) else { continue };
+            if let Err(error) = state.try_apply(LeaderId { term: leader.term, member: leader.node_id }, change) {
+                return Err(StoreError::Damaged { path: path.display().to_string(), what: error.to_string() });
+            }
+        }
+        Ok(Self { state, path, journal, log, _lock: lock })
+    }
+
+    /// This member's record. `None` if it has left, or its log does not reach its own admission.
+    pub(crate) fn member(&self) -> Option<&Member> {
+        self.state.members.get(&self.log.header.node).filter(|member| member.number == self.log.header.number)
+    }
+
+    /// Makes this member the only voter of `epoch`, and commits its whole log with `entries`, in one record.
+    pub(crate) fn commit_alone(mut self, epoch: Charter, entries: Vec<Entry>) -> Result<(), StoreError> {
+        let mut changes = new_epoch_changes(&self.log, epoch, entries);
+        if let Some(LogChange::Append(last)) = changes.last() {
+            // The next start then has the new member list before it accepts a connection.
+            changes.push(LogChange::Committed(Some(last.log_id)));
+        }
+        let written = self.journal.activate(self.log.header.epoch).and_then(|()| self.journal.append(&changes));
+        written.map_err(StoreError::at(&self.path, "write"))
+    }
+}

@@ -1,0 +1,128 @@
+//! `cluster readdress`: gives this node the new addresses of members, its own among them.
+
+use std::net::{SocketAddr, TcpListener};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::member_recovery::edit_member_file;
+use super::node::Node;
+use crate::cluster::catalog::{self, CatalogError, Edit};
+use crate::cluster::state::ClusterState;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::membership::{MemberFile, alone_warning, cluster_error, directory};
+use crate::io::task::{spawn, spawn_blocking};
+use crate::manager::Manager;
+use crate::manager::consensus::NewAddresses;
+use crate::manager::joining::StoppedMember;
+
+/// How long the command waits for the log to record this node's addresses. It covers a few elections.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Stores the addresses, and starts the manager if it could not listen. Returns the output, and whether anything has changed.
+pub(in crate::daemon) async fn readdress(node: &Arc<Node>, new: NewAddresses) -> Result<(String, bool), RequestError> {
+    let (dir, name, manager) = (directory(node), node.name(), node.manager.read().await.clone());
+    // A member with a damaged log needs the addresses in order to rejoin.
+    let state = match &manager {
+        Some(manager) => Some(manager.consensus().latest()),
+        None => StoppedMember::open(&dir).ok().map(|member| Arc::new(member.state().clone())),
+    };
+    state.iter().filter(|state| state.members.contains_key(name)).try_for_each(|state| check_members(state, &new))?;
+    let mut stored = NewAddresses::read(&dir);
+    let known =
+        |member: &String| stored.0.get(member).or_else(|| Some(&state.as_ref()?.members.get(member)?.addresses));
+    let is_changed = new.0.iter().any(|(member, addresses)| known(member) != Some(addresses));
+    if let Some(own) = new.0.get(name) {
+        check_can_listen(own, &manager.as_ref().map(|it| it.consensus().listening()).unwrap_or_default())?;
+        edit_member_file(node, |file| file.move_to(own))?;
+    }
+    if let Some(manager) = manager {
+        let (consensus, new) = (manager.consensus().clone(), new.clone());
+        let used = spawn_blocking(move || consensus.use_addresses(new)).await;
+        used.map_err(|_| RequestError::Interrupted)?.map_err(|error| cluster_error(error.to_string()))?;
+        spawn(move_replication_addresses(Arc::downgrade(node), Arc::downgrade(&manager)));
+    } else {
+        stored.0.extend(new.0.clone());
+        stored.write(&dir).map_err(|error| cluster_error(error.to_string()))?;
+        if alone_warning(node).is_none() {
+            super::start_supervised(node).await?;
+        }
+    }
+    Ok((report(node, &new).await, is_changed))
+}
+
+fn check_members(state: &ClusterState, new: &NewAddresses) -> Result<(), CatalogError> {
+    for (node, addresses) in &new.0 {
+        if !state.members.contains_key(node) {
+            let known = state.members.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+            return Err(CatalogError::usage(format!("there is no member {node:?}; the members are {known}")));
+        }
+        for (owner, member) in state.members.iter().filter(|(other, _)| *other != node) {
+            if let Some(address) =
+                new.0.get(owner).unwrap_or(&member.addresses).iter().find(|it| addresses.contains(it))
+            {
+                return Err(CatalogError::usage(format!("the address {address} belongs to {owner} already")));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Fails unless this node can listen on all `addresses`. It has those in `listening` open.
+pub(super) fn check_can_listen(addresses: &[SocketAddr], listening: &[SocketAddr]) -> Result<(), RequestError> {
+    for address in addresses {
+        let port = if listening.contains(address) { 0 } else { address.port() };
+        if let Err(error) = TcpListener::bind((address.ip(), port)) {
+            return Err(cluster_error(format!(
+                "this node cannot listen on {address}: {error}; name an address that this machine has, with a free port"
+            )));
+        }
+    }
+    Ok(())
+}
+
+async fn report(node: &Node, new: &NewAddresses) -> String {
+    let is_recorded =
+        |state: &ClusterState, name: &str| state.members.get(name).map(|it| &it.addresses) == new.0.get(name);
+    let mut state = Arc::default();
+    if let Some(manager) = node.try_manager() {
+        let mut states = manager.consensus().state();
+        if new.0.contains_key(node.name()) {
+            let _ = timeout(RECORD_TIMEOUT, states.wait_for(|state| is_recorded(state, node.name()))).await;
+        }
+        state = manager.consensus().latest();
+    }
+    let line = |(name, addresses): (&String, &Vec<SocketAddr>)| {
+        let addresses = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        match (is_recorded(&state, name), name == node.name()) {
+            (true, _) => format!("{name} is reached at {addresses}"),
+            (false, true) => format!(
+                "{name} moves to {addresses} when the cluster has quorum; run the same command on the other members"
+            ),
+            (false, false) => format!("{name} moves to {addresses} when the same command has run there"),
+        }
+    };
+    new.0.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// Updates the volumes that have stored a former IP address of this member, such as adopted ones.
+pub(super) async fn move_replication_addresses(node: Weak<Node>, manager: Weak<Manager>) {
+    while let Some((node, manager)) = node.upgrade().zip(manager.upgrade()) {
+        let moves = MemberFile::read(&node).map(|file| file.moved).unwrap_or_default();
+        if moves.is_empty() {
+            return;
+        }
+        let update = |edit: &mut Edit<'_>| {
+            catalog::move_replication_addresses(edit, node.name(), &moves);
+            Ok(())
+        };
+        if manager.current_state().is_some() && manager.update_catalog(update).await.is_ok() {
+            // After a failure, the next pass tries again.
+            let _ = edit_member_file(&node, |file| file.moved.retain(|old, new| moves.get(old) != Some(new)));
+        }
+        drop((node, manager));
+        sleep(RETRY_DELAY).await;
+    }
+}

@@ -1,0 +1,52 @@
+//! Handles `cluster rebuild` and `cluster readdress`.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use super::cluster::parse_address;
+use crate::cluster::catalog::CatalogError;
+use crate::cluster::commands::RecoveryCommand;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::membership::{cluster_error, is_member};
+use crate::daemon::member::{readdress, rebuild};
+use crate::daemon::node::Node;
+use crate::io::task::spawn;
+use crate::manager::AdminReply;
+use crate::manager::consensus::NewAddresses;
+
+/// Runs the command to its end, even if the client disconnects.
+pub(super) async fn perform(node: &Arc<Node>, command: RecoveryCommand) -> Result<AdminReply, RequestError> {
+    let (text, is_changed) = spawn(run(Arc::clone(node), command)).await.map_err(|_| RequestError::Interrupted)??;
+    Ok(AdminReply::new(text, is_changed))
+}
+
+async fn run(node: Arc<Node>, command: RecoveryCommand) -> Result<(String, bool), RequestError> {
+    let _turn = node.recovery.commands.lock().await;
+    if !is_member(&node) {
+        return Err(cluster_error("this node is not in a cluster".into()));
+    }
+    match command {
+        RecoveryCommand::Rebuild { name: None, .. } => Ok((rebuild::preview(&node).await?, false)),
+        RecoveryCommand::Rebuild { name: Some(name), addresses: texts } => {
+            let mut addresses = Vec::new();
+            texts.iter().try_for_each(|text| add_address(&mut addresses, text))?;
+            Ok((rebuild::rebuild(&node, &name, addresses).await?, true))
+        }
+        RecoveryCommand::Readdress(moves) => {
+            let mut new = NewAddresses::default();
+            moves.into_iter().try_for_each(|(member, text)| add_address(new.0.entry(member).or_default(), &text))?;
+            readdress::readdress(&node, new).await
+        }
+    }
+}
+
+fn add_address(addresses: &mut Vec<SocketAddr>, text: &str) -> Result<(), RequestError> {
+    let address = parse_address(text)?;
+    if address.ip().is_unspecified() || address.ip().is_multicast() || address.port() == 0 {
+        return Err(CatalogError::usage(format!("other members cannot connect to {address}")).into());
+    }
+    if !addresses.contains(&address) {
+        addresses.push(address);
+    }
+    Ok(())
+}
