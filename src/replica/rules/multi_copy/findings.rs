@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -19,7 +20,10 @@ const RUNS_MAX: usize = 65536;
 
 /// The digests of the blocks of `data`, one after the other.
 pub(super) fn digests_of(data: &[u8]) -> Bytes {
-    data.chunks(BLOCK_BYTES as usize).flat_map(|block| Sha256::digest(block).into_iter().take(DIGEST_BYTES)).collect()
+    static ZEROES: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
+    static OF_ZEROES: LazyLock<[u8; 32]> = LazyLock::new(|| Sha256::digest(ZEROES).into());
+    let digest = |block: &[u8]| if *block == ZEROES { *OF_ZEROES } else { Sha256::digest(block).into() };
+    data.chunks(BLOCK_BYTES as usize).flat_map(|block| digest(block).into_iter().take(DIGEST_BYTES)).collect()
 }
 
 /// Adjacent blocks with the same result of the vote.
