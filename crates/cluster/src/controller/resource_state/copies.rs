@@ -7,6 +7,7 @@
 //! `grants::CopyTracker` decides the changes of the in-sync set.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 
 use super::{DISK_REPORT_TIMEOUT, GRANT_LAG_MAX};
 use crate::catalog::is_online;
@@ -17,6 +18,7 @@ use crate::grants::{CopyTracker, HandOver, HolderEvent, TrackerAction, TrackerIn
 use crate::scheduler::effective::copies::has_ready_successor;
 use crate::scheduler::effective::diskless_attribute;
 use crate::state::grants::reach::Reach;
+use crate::state::{Charter, ClusterState};
 use shimai_model::copies::{CopyReport, DiskFitness, GrantView};
 use shimai_model::time::{Instant, earlier};
 
@@ -28,6 +30,17 @@ pub(in crate::controller) struct GrantViews {
     changed: BTreeMap<String, Option<GrantView>>,
 }
 
+/// What a grant view depends on besides the applied log.
+#[derive(Debug, PartialEq, Eq)]
+struct LocalFacts {
+    voter_epoch: Charter,
+    grant_epoch: Option<u64>,
+    joining: Option<String>,
+    /// The members of the in-sync set that the Primary cannot reach.
+    unreachable: Vec<String>,
+    asks_for_reach: bool,
+}
+
 /// The state of one resource under the multi-copy rules.
 #[derive(Debug, Default)]
 pub(super) struct MultiCopyState {
@@ -36,6 +49,9 @@ pub(super) struct MultiCopyState {
     /// When the resource came up.
     up_at: Instant,
     view: Option<GrantView>,
+    /// The applied log and the facts that `view` was built from.
+    view_state: Weak<ClusterState>,
+    view_facts: Option<LocalFacts>,
     report: Option<CopyReport>,
     tracker: CopyTracker,
     hand_over: HandOver,
@@ -143,9 +159,25 @@ impl Controller {
 
     /// Queues the current view, unless it equals the last one.
     fn publish_view(&mut self, resource: &str) {
-        let mut view = self.grant_view(resource);
+        let Some(resource_state) = self.resource_states.get(resource) else { return };
+        let MultiCopyState { view, view_state, view_facts, .. } = &resource_state.multi_copy;
+        let facts = self.local_facts(resource);
+        // Most passes change nothing, and a view is expensive to build.
+        let is_current = view.is_some() && view_state.as_ptr() == Arc::as_ptr(&self.state) && *view_facts == facts;
+        if !is_current {
+            self.rebuild_view(resource, facts);
+        }
+        let state = self.resource_states.get_mut(resource).map(|it| &mut it.multi_copy);
+        if let Some(MultiCopyState { view: Some(view), tracker, .. }) = state {
+            tracker.on_view(view.number);
+        }
+    }
+
+    fn rebuild_view(&mut self, resource: &str, facts: Option<LocalFacts>) {
+        let mut view = facts.as_ref().and_then(|facts| self.grant_view(resource, facts));
         let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
-        let MultiCopyState { view: last, tracker, .. } = &mut resource_state.multi_copy;
+        let MultiCopyState { view: last, view_state, view_facts, .. } = &mut resource_state.multi_copy;
+        (*view_state, *view_facts) = (Arc::downgrade(&self.state), facts);
         if let Some((view, last)) = view.as_mut().zip(last.as_ref()) {
             view.number = last.number;
         }
@@ -157,28 +189,37 @@ impl Controller {
             self.grant_views.changed.insert(resource.to_owned(), view.clone());
             *last = view;
         }
-        if let Some(view) = last {
-            tracker.on_view(view.number);
-        }
     }
 
-    /// The view without its number. `None` unless the resource is up and has a multi-copy record.
-    fn grant_view(&self, resource: &str) -> Option<GrantView> {
+    /// This node's part of the view. `None` unless the resource is up and has a multi-copy record.
+    fn local_facts(&self, resource: &str) -> Option<LocalFacts> {
+        let record = self.state.grants.copies(resource).and_then(|_| self.state.grants.record(resource))?;
+        let resource_state =
+            self.resource_states.get(resource).filter(|it| it.is_up && it.unprotected_service.is_none())?;
+        let MultiCopyState { tracker, hand_over, .. } = &resource_state.multi_copy;
+        Some(LocalFacts {
+            voter_epoch: self.membership.charter,
+            grant_epoch: self.holder.epoch(resource),
+            joining: tracker.joining(record).map(str::to_owned),
+            unreachable: record.counted.keys().filter(|node| tracker.is_unreachable(node)).cloned().collect(),
+            asks_for_reach: hand_over.asks_for_reach(),
+        })
+    }
+
+    /// The view without its number. It must change only with the applied log and with `facts`.
+    fn grant_view(&self, resource: &str, facts: &LocalFacts) -> Option<GrantView> {
         let state = &*self.state;
         let (copies, record) = (state.grants.copies(resource)?, state.grants.record(resource)?);
-        let resource_state = self.resource_states.get(resource)?;
         // The applied log may be outdated until it shows this incarnation.
-        let is_log_current = state.start_of(&self.node) == Some(self.incarnation);
-        if !resource_state.is_up || resource_state.unprotected_service.is_some() || !is_log_current {
+        if state.start_of(&self.node) != Some(self.incarnation) {
             return None;
         }
-        let tracker = &resource_state.multi_copy.tracker;
         let HandshakeData { own, starts, epoch, counted } = self.handshake_data(resource);
         let offline: BTreeSet<String> =
             copies.set.hosts.keys().filter(|node| !is_online(state, node)).cloned().collect();
         let minimum = copies.minimum(copies.serving_site(record));
         let is_reachable =
-            |node: &&String| **node == self.node || !(offline.contains(*node) || tracker.is_unreachable(node));
+            |node: &&String| **node == self.node || !(offline.contains(*node) || facts.unreachable.contains(*node));
         let mut view = GrantView::default();
         (view.handshake, view.starts, view.epoch) = (own, starts, epoch);
         view.holder = record.holder.as_ref().map(|holder| holder.node.clone());
@@ -187,12 +228,12 @@ impl Controller {
         view.is_merge_of_discard =
             record.forced.last().is_some_and(|it| it.lost.contains(&self.node) && it.epoch > copies.merge_epoch);
         (view.set, view.generations) = (copies.set.clone(), copies.generations(record));
-        view.required = counted.iter().cloned().chain(tracker.joining(record).map(str::to_owned)).collect();
+        view.required = counted.iter().cloned().chain(facts.joining.clone()).collect();
         view.sources = record.candidates(|node| state.start_of(node)).into_iter().map(str::to_owned).collect();
         view.has_minimum = counted.len() >= minimum;
         view.lacks_quorum = !counted.is_empty() && counted.iter().filter(is_reachable).count() < minimum;
         view.may_clear_uncompared = record.holder.is_some() && copies.merge_epoch == epoch;
-        view.asks_for_reach = resource_state.multi_copy.hand_over.asks_for_reach();
+        view.asks_for_reach = facts.asks_for_reach;
         (view.counted, view.offline) = (counted, offline);
         Some(view)
     }
