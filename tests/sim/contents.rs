@@ -4,6 +4,7 @@
 //! Runs share their buffers with the writer, so the cost of a write, snapshot or comparison depends on the number of
 //! runs.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -110,15 +111,15 @@ impl Contents {
             Some((&first, bytes)) if first + sectors_of(bytes) > start => {}
             _ => return zeroes(sectors),
         }
-        let mut result = vec![0_u8; (sectors * SECTOR) as usize];
+        let mut result = ReadBuffer::new((sectors * SECTOR) as usize);
         for (&first, bytes) in self.runs.range(self.first_run(start)..end) {
             let (from, to) = (first.max(start), (first + sectors_of(bytes)).min(end));
             if from < to {
                 let part = slice(bytes, from - first, to - first);
-                result[((from - start) * SECTOR) as usize..][..part.len()].copy_from_slice(&part);
+                result.put(((from - start) * SECTOR) as usize, &part);
             }
         }
-        result.into()
+        Bytes::from_owner(result)
     }
 
     /// Returns the start of the earliest run that can contain `sector`.
@@ -190,6 +191,51 @@ impl Contents {
         let mut runs = self.runs.range(self.first_run(start)..);
         let current = runs.next();
         Cursor { runs, current }
+    }
+}
+
+/// The size from which a read reuses a buffer, and the number of unused buffers that each thread keeps.
+const REUSED_BYTES_MIN: usize = 32 << 10;
+const SPARE_BUFFERS_MAX: usize = 64;
+
+thread_local! {
+    /// Large buffers that are all zeroes.
+    static SPARE_BUFFERS: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// The result of a read of several runs. A resync reads mostly zeroes, so clearing the runs in a used buffer is much cheaper than
+/// clearing a new one.
+struct ReadBuffer {
+    bytes: Vec<u8>,
+    length: usize,
+    used: Vec<Range<usize>>,
+}
+
+impl ReadBuffer {
+    fn new(length: usize) -> Self {
+        let spare = (length >= REUSED_BYTES_MIN).then(|| SPARE_BUFFERS.with_borrow_mut(Vec::pop)).flatten();
+        let bytes = spare.filter(|spare| spare.len() >= length).unwrap_or_else(|| vec![0; length]);
+        Self { bytes, length, used: Vec::new() }
+    }
+
+    fn put(&mut self, at: usize, part: &[u8]) {
+        self.bytes[at..at + part.len()].copy_from_slice(part);
+        self.used.push(at..at + part.len());
+    }
+}
+
+impl AsRef<[u8]> for ReadBuffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes[..self.length]
+    }
+}
+
+impl Drop for ReadBuffer {
+    fn drop(&mut self) {
+        if self.length >= REUSED_BYTES_MIN && SPARE_BUFFERS.with_borrow(Vec::len) < SPARE_BUFFERS_MAX {
+            self.used.drain(..).for_each(|range| self.bytes[range].fill(0));
+            SPARE_BUFFERS.with_borrow_mut(|spare| spare.push(std::mem::take(&mut self.bytes)));
+        }
     }
 }
 
