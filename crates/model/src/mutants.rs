@@ -310,6 +310,24 @@ pub enum Mutant {
     MonitorSeesRestart = 286,
     /// A change of the rules frees the grant while its holder has a lease.
     ChangeOfRulesFreesGrant = 287,
+    /// A stale copy that matches a hint overwrites the block.
+    HintHealsFromAnyCopy = 340,
+    /// A damaged block is healed from a copy for which it is marked.
+    HealFromMarkedCopy = 341,
+    /// After a crash, the target of the resync cannot restore a hint.
+    NoCrashWitness = 342,
+    /// Data with the expected checksum does not heal a damaged block.
+    NoHealByChecksum = 343,
+    /// An unverified block keeps its hint after a client has read it.
+    ServedHintStays = 344,
+    /// An unverified block becomes sure when a client reads it.
+    ServedBlockBecomesSure = 345,
+    /// A resync source ignores the checksums.
+    ResyncUnchecked = 346,
+    /// A resync source does not report its bad blocks.
+    ResyncSkipsBadBlock = 347,
+    /// Healing is not locked against writes.
+    HealWithoutLock = 348,
     /// The superblock's fields are used although their checksummed copy differs.
     IgnoreSuperblockCopy = 370,
     /// An attach trusts a bitmap that does not match its checksum.
