@@ -1,23 +1,24 @@
 //! Takes one backup. It creates a checkpoint and copies from its exports the data that changed since the last
 //! backup.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
-use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::io::{self, Read};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use nix::fcntl::{Flock, FlockArg};
 
-use super::inventory::{Inventory, ListedBackup};
+use super::directory::BackupDirectory;
+use super::encryption::check_recipients;
+use super::image::NewImage;
+use super::inventory::{Inventory, ListedBackup, any_header};
 use super::origin::Origin;
 use super::pipeline::Pipeline;
-use super::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
-use super::retention::{Retention, remove_partial};
-use super::{BackupDirectory, Daemon, Job, Output, file_name};
+use super::qcow2::ImageLabel;
+use super::retention::Retention;
+use super::store::{PLAIN, directory_name, file_path};
+use super::{Daemon, Job, Location, Output};
 use crate::client::admin::run_manager_command;
 use crate::client::nbd::{Connection, ExportAddress};
+use crate::control::backup_record::{BackupSummary, Step};
 use crate::control::causes::Causes;
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::identity::{self, DataIdentity};
@@ -25,16 +26,16 @@ use crate::control::status::ResourceStatus;
 use crate::control::{Request, Response, Verb};
 use crate::model::ids::CheckpointId;
 use crate::model::state::{DiskState, Role};
-use crate::nbd::client::{ClientError, extents};
+use crate::nbd::client::ClientError;
 
-/// The size of one read. `READS_IN_FLIGHT_MAX` of them are in flight, so that the daemon reads while this process writes.
-const READ_BYTES: u64 = 16 * CLUSTER_BYTES;
-const READS_IN_FLIGHT_MAX: usize = 4;
-/// The range that one block status request covers.
-const QUERY_BYTES: u64 = 1 << 31;
+/// The file that names the checkpoint of the last attempt, which a killed backup has not deleted.
+const LAST_BEGUN: &str = "last-begun";
 
 /// Takes a backup from the node of `daemon`. It blocks for as long as the directory does.
 pub(crate) fn take(daemon: &Daemon, job: &Job, report: &dyn Fn(Output)) -> Result<()> {
+    let location = Location::parse(&job.directory)?;
+    let recipients = Vec::from_iter(BTreeSet::from_iter(job.recipients.clone()));
+    check_recipients(&recipients)?;
     let status = daemon.status(&job.resource)?;
     match reason_to_use_peer(&status) {
         Some(why) if job.if_preferred => {
@@ -45,15 +46,17 @@ pub(crate) fn take(daemon: &Daemon, job: &Job, report: &dyn Fn(Output)) -> Resul
         None => {}
     }
     let (name, is_current) = (&status.name, status.volumes.iter().all(|volume| volume.disk == DiskState::UpToDate));
-    let identity = fetch_identity(daemon, name)?;
+    let mut identity = fetch_identity(daemon, name)?;
     let is_multi_copy = identity.is_multi_copy.unwrap_or_else(|| Causes::of_released(&status).is_multi_copy);
     ensure!(
-        is_current || !is_multi_copy,
+        is_current || !is_multi_copy || job.snapshot.is_some(),
         "this node has no UpToDate copy of {name}; run the backup on a node that `shimai status` lists as up to date"
     );
-    let backup_dir = BackupDirectory(job.directory.join(&status.name));
-    let _lock = lock(&backup_dir).with_context(|| backup_dir.0.display().to_string())?;
-    let run = Run { daemon, report, keep: job.keep, identity, status, backup_dir };
+    identity.description.name.clone_from(name);
+    identity.description.snapshot.clone_from(&job.snapshot);
+    let mut backup_dir = BackupDirectory::open(location.join(name))?;
+    backup_dir.store.lock(report).context(location.join(name))?;
+    let run = Run { daemon, report, keep: job.keep, recipients, identity, status, backup_dir };
     let checkpoint = run.take_backup(job.is_full)?;
     if let Some(keep) = job.keep {
         run.apply_retention(keep, checkpoint)?;
@@ -66,6 +69,7 @@ struct Run<'a> {
     daemon: &'a Daemon,
     report: &'a dyn Fn(Output),
     keep: Option<u32>,
+    recipients: Vec<String>,
     status: ResourceStatus,
     identity: DataIdentity,
     backup_dir: BackupDirectory,
@@ -75,10 +79,19 @@ impl Run<'_> {
     /// Writes the next backup, and returns its checkpoint.
     fn take_backup(&self, is_full: bool) -> Result<CheckpointId> {
         let Self { daemon, status, identity, backup_dir, .. } = self;
-        let number = backup_dir.last_number()? + 1;
+        let inventory = Inventory::read(backup_dir)?;
+        let number = inventory.numbers.last().map_or(1, |last| last + 1);
         let known = self.checkpoints(Verb::CheckpointList, None)?;
         let known: Vec<_> = known.iter().filter_map(|it| CheckpointId::parse(&it.name)).collect();
-        let previous = Inventory::read(backup_dir)?.owned_by(identity, &known).pop();
+        let previous = inventory.owned_by(identity, &known).pop();
+        let was_encrypted = || previous.as_ref().and_then(|it| any_header(backup_dir, it.number)?.encryption).is_some();
+        ensure!(
+            is_full || !self.recipients.is_empty() || !was_encrypted(),
+            "the previous backup is encrypted; add --encrypt-to, or add --full to continue without encryption"
+        );
+        if let Some(snapshot) = &identity.description.snapshot {
+            return self.copy_snapshot(snapshot, previous.as_ref(), number);
+        }
         let last = previous.as_ref().map(|it| CheckpointId(it.label.checkpoint));
         let can_continue = number > 1
             && self
@@ -88,10 +101,8 @@ impl Run<'_> {
                 })
                 .unwrap_or(false);
         let parent = last.filter(|_| can_continue && !is_full);
-        let started = backup_dir.0.join("last-begun");
-        if let Some(killed) =
-            fs::read_to_string(&started).ok().filter(|name| last.is_some() && CheckpointId::parse(name) != last)
-        {
+        let started = backup_dir.store.open(LAST_BEGUN).and_then(|file| io::read_to_string(file.take(64)));
+        if let Some(killed) = started.ok().filter(|name| last.is_some() && CheckpointId::parse(name) != last) {
             // The checkpoint may already have been deleted.
             let _ = daemon.send(self.request(Verb::CheckpointForget, Some(killed)));
         }
@@ -101,11 +112,25 @@ impl Run<'_> {
             self.checkpoints(Verb::CheckpointCreate, since)?.pop().context("the checkpoint no longer exists")?;
         let checkpoint = CheckpointId::parse(&created.name).context("the checkpoint has an invalid name")?;
         let origin = Origin::new(previous.map_or(checkpoint.0, |it| it.origin.series), identity);
-        let recorded = open_private(&started).and_then(|mut file| file.write_all(created.name.as_bytes()));
-        let written = recorded.with_context(|| started.display().to_string()).and_then(|()| {
-            let is_replaced = origin.contradicts(&Origin::new(0, &fetch_identity(daemon, &status.name)?));
-            ensure!(!is_replaced, "the volume {} was deleted in the meantime", status.name);
-            write(self, &created, (checkpoint, parent), &origin, number)
+        let recorded = backup_dir.store.write_note(LAST_BEGUN, &created.name);
+        let written = recorded.context(backup_dir.location.join(LAST_BEGUN)).and_then(|()| {
+            let current = fetch_identity(daemon, &status.name)?;
+            ensure!(
+                !origin.contradicts(&Origin::new(0, &current)),
+                "the volume {} was deleted in the meantime",
+                status.name
+            );
+            ensure!(
+                !identity.is_being_restored && !current.is_being_restored,
+                "cannot back up {0}, because a restore of it has not finished; see `shimai why {0}`",
+                status.name
+            );
+            ensure!(
+                created.images.len() == status.volumes.len(),
+                "the checkpoint's exports have already closed; see shimaid's log"
+            );
+            let exports = created.images.iter().map(|uri| uri.parse()).collect::<Result<Vec<_>>>()?;
+            self.write(&exports, (checkpoint, parent), &origin, number)
         });
         let written = written.map_err(|error| match why_images_ended(status, &created) {
             Some(cause) => anyhow!("no backup was made: {cause}"),
@@ -118,12 +143,65 @@ impl Run<'_> {
             let _ = daemon.send(self.request(verb, Some(name)));
         }
         let kind = if parent.is_some() { "incremental" } else { "full" };
-        (self.report)(Output::Summary(format!(
-            "{}: {kind}, {} KiB read",
-            backup_dir.backup_dir(number).display(),
-            written? >> 10
-        )));
+        self.announce(number, checkpoint, kind, written?);
         Ok(checkpoint)
+    }
+
+    /// Writes a snapshot as a full backup. The changes since a snapshot are not tracked, so no chain continues from it.
+    fn copy_snapshot(&self, snapshot: &str, previous: Option<&ListedBackup>, number: u32) -> Result<CheckpointId> {
+        let name = &self.status.name;
+        let checkpoint = CheckpointId(*self.identity.snapshots.get(snapshot).with_context(|| {
+            format!("this node does not have the snapshot {name}@{snapshot}; see `shimai snapshot list {name}`")
+        })?);
+        let uri = self.status.volumes.first().and_then(|volume| volume.nbd.first()).context("it is not exported")?;
+        let export = ExportAddress { export: format!("{name}@{snapshot}"), ..uri.parse()? };
+        let origin = Origin::new(previous.map_or(checkpoint.0, |it| it.origin.series), &self.identity);
+        self.announce(number, checkpoint, "full", self.write(&[export], (checkpoint, None), &origin, number)?);
+        Ok(checkpoint)
+    }
+
+    /// Writes backup `number` with all volumes or none. Returns the number of bytes read.
+    fn write(
+        &self,
+        exports: &[ExportAddress],
+        (CheckpointId(checkpoint), parent): (CheckpointId, Option<CheckpointId>),
+        origin: &Origin,
+        number: u32,
+    ) -> Result<u64> {
+        let context = parent.map_or("base:allocation".into(), |id| format!("qemu:dirty-bitmap:{id}"));
+        let (place, mut backup) =
+            (self.backup_dir.backup_dir(number), self.backup_dir.store.begin(&directory_name(number))?);
+        let write_volume = |(volume, export)| {
+            let mut pipeline = Pipeline::new(Connection::open_with_context(export, &context)?, self.report);
+            let (bytes, volumes) = (pipeline.connection.bytes, exports.len() as u64);
+            let image = NewImage {
+                volume,
+                label: ImageLabel { bytes, checkpoint, parent: parent.map(|id| id.0), volumes },
+                origin,
+                description: &self.identity.description,
+                backing: parent.map(|_| format!("../{}", file_path(number - 1, volume, PLAIN))),
+                recipients: &self.recipients,
+            };
+            image.write(&mut pipeline, &mut *backup).with_context(|| place.clone())
+        };
+        let bytes: Result<u64> = self.status.volumes.iter().map(|it| it.number).zip(exports).map(write_volume).sum();
+        let bytes = bytes.context("no backup was made")?;
+        backup.commit().context(place).map(|()| bytes)
+    }
+
+    /// Reports a new backup to the operator and to the cluster.
+    fn announce(&self, number: u32, CheckpointId(checkpoint): CheckpointId, kind: &str, bytes: u64) {
+        let (place, volume_id) = (self.backup_dir.backup_dir(number), self.identity.volume_id);
+        (self.report)(Output::Summary(format!("{}: {kind}, {} KiB read", place, bytes >> 10)));
+        let taken =
+            BackupSummary { location: place.absolute().to_string(), checkpoint, volume_id, ..BackupSummary::default() };
+        if volume_id.is_some()
+            && let Err(error) = self.daemon.step(&self.status.name, &Step::Taken(taken))
+        {
+            (self.report)(Output::Note(format!(
+                "the backup is complete, but the cluster has not recorded it: {error}"
+            )));
+        }
     }
 
     fn request(&self, verb: Verb, checkpoint: Option<String>) -> Request {
@@ -145,18 +223,19 @@ impl Run<'_> {
     fn can_continue_chain(&self, number: u32, previous: Option<&ListedBackup>, known: &[CheckpointId]) -> Result<bool> {
         let chains = self.backup_dir.chains(number)?;
         ensure!(
-            chains.iter().map(|(volume, _)| *volume).eq(self.status.volumes.iter().map(|it| it.number)),
+            chains.iter().map(|chain| chain.volume).eq(self.status.volumes.iter().map(|it| it.number)),
             "the previous backup has different volumes"
         );
         ensure!(
             previous.is_some_and(|it| it.number == number),
             "the previous backup may be of another volume with the same name"
         );
-        let chain = &chains[0].1;
-        let id = CheckpointId(chain[0].1.label.checkpoint);
+        let chain = &chains[0];
+        ensure!(chain.header.recipients() == self.recipients, "the previous backup was not encrypted to the same keys");
+        let id = CheckpointId(chain.header.label.checkpoint);
         ensure!(known.contains(&id), "this node does not know what has changed since checkpoint {id}");
         // A chain can only be deleted whole, so it must end.
-        Ok(self.keep.is_none_or(|keep| chain.len() < keep as usize))
+        Ok(self.keep.is_none_or(|keep| number - chain.start + 1 < keep))
     }
 
     /// Deletes old backups after the one with this checkpoint was written. Fails if it finds a damaged one.
@@ -165,11 +244,7 @@ impl Run<'_> {
         if !self.delete_old_backups(&mut retention, checkpoint)? {
             (self.report)(Output::Note(format!("{name}: taking a full backup, because the newest chain is damaged")));
             let is_intact = self.delete_old_backups(&mut retention, self.take_backup(true)?)?;
-            ensure!(
-                is_intact,
-                "the new backup cannot be read back; check the storage of {}",
-                self.backup_dir.0.display()
-            );
+            ensure!(is_intact, "the new backup cannot be read back; check the storage of {}", self.backup_dir.location);
         }
         if let Some(cause) = retention.damaged.values().next() {
             bail!(
@@ -217,11 +292,6 @@ fn fetch_identity(daemon: &Daemon, resource: &str) -> Result<DataIdentity> {
     }
 }
 
-/// Opens a file for writing without truncating it or following a link. Only its owner can read a new one.
-fn open_private(path: &Path) -> io::Result<File> {
-    File::options().write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW).open(path)
-}
-
 /// Why the daemon has ended the images of a checkpoint, if it has. It then refuses to open them, with the reason.
 fn why_images_ended(status: &ResourceStatus, created: &CheckpointStatus) -> Option<String> {
     let volume = status.volumes.first()?;
@@ -265,89 +335,4 @@ fn reason_to_use_peer(status: &ResourceStatus) -> Option<String> {
     }
     (is_peer_usable && (comes_first || !is_local_usable))
         .then(|| format!("{} is {} and UpToDate, so it takes the backup", peer.name, peer.role))
-}
-
-fn lock(backup_dir: &BackupDirectory) -> Result<Flock<File>> {
-    DirBuilder::new().recursive(true).mode(0o700).create(&backup_dir.0)?;
-    let lock = Flock::lock(open_private(&backup_dir.0.join("lock"))?, FlockArg::LockExclusiveNonblock);
-    lock.map_err(|(_, errno)| anyhow!("another backup is being written to this directory ({errno})"))
-}
-
-/// Writes backup `number` atomically, with all volumes or none. Returns the number of bytes read.
-fn write(
-    Run { status, backup_dir, report, .. }: &Run<'_>,
-    created: &CheckpointStatus,
-    (CheckpointId(checkpoint), parent): (CheckpointId, Option<CheckpointId>),
-    origin: &Origin,
-    number: u32,
-) -> Result<u64> {
-    ensure!(
-        created.images.len() == status.volumes.len(),
-        "the checkpoint's exports have already closed; see shimaid's log"
-    );
-    let context = parent.map_or("base:allocation".into(), |id| format!("qemu:dirty-bitmap:{id}"));
-    let partial = backup_dir.partial_dir();
-    // Remove the remains of a backup that was killed.
-    remove_partial(backup_dir).with_context(|| partial.display().to_string())?;
-    DirBuilder::new().mode(0o700).create(&partial).with_context(|| partial.display().to_string())?;
-    let write_volume = |(volume, uri): (u16, &String)| {
-        let mut pipeline = Pipeline::new(Connection::open_with_context(&uri.parse()?, &context)?, *report);
-        let label = ImageLabel {
-            bytes: pipeline.connection.bytes,
-            checkpoint,
-            parent: parent.map(|id| id.0),
-            volumes: created.images.len() as u64,
-        };
-        let path = partial.join(file_name(volume));
-        let name = || path.display().to_string();
-        let mut writer = Writer::new(open_private(&path).with_context(name)?, label);
-        writer.origin = Some(origin.clone());
-        // An incremental backup copies dirty extents. A full one copies extents not known to be zero.
-        let is_wanted = |flags| if parent.is_some() { flags & 1 != 0 } else { flags & 2 == 0 };
-        let bytes = copy(&mut pipeline, &mut writer, is_wanted).with_context(name)?;
-        let backing = parent
-            .map(|_| BackupDirectory("..".into()).backup_dir(number - 1).join(file_name(volume)).display().to_string());
-        writer.finish(backing.as_deref()).with_context(name)?.sync_all().with_context(name)?;
-        Ok(bytes)
-    };
-    let bytes: Result<u64> = status.volumes.iter().map(|it| it.number).zip(&created.images).map(write_volume).sum();
-    let bytes = bytes.inspect_err(|_| drop(remove_partial(backup_dir))).context("no backup was made")?;
-    File::open(&partial)?.sync_all()?;
-    fs::rename(&partial, backup_dir.backup_dir(number))?;
-    [".", ".."].iter().try_for_each(|dir| File::open(backup_dir.0.join(dir))?.sync_all())?;
-    Ok(bytes)
-}
-
-fn copy(pipeline: &mut Pipeline<'_>, writer: &mut Writer<File>, is_wanted: impl Fn(u32) -> bool) -> Result<u64> {
-    let (size, mut at, mut covered, mut copied) = (pipeline.connection.bytes, 0, 0, 0);
-    while at < size {
-        pipeline.submit(|client, cookie, out| client.block_status(cookie, at, QUERY_BYTES.min(size - at) as u32, out));
-        let (batch_start, mut reads) = (at, Vec::<Range<u64>>::new());
-        for extent in extents(pipeline.next_reply()?) {
-            let start = (at - at % CLUSTER_BYTES).max(covered);
-            at += extent.bytes;
-            if is_wanted(extent.flags) {
-                covered = at.next_multiple_of(CLUSTER_BYTES).min(size);
-                reads.extend(
-                    (start..covered).step_by(READ_BYTES as usize).map(|from| from..covered.min(from + READ_BYTES)),
-                );
-            }
-        }
-        ensure!(at > batch_start, "the server returned no block status for byte {at}");
-        let mut unrequested = reads.iter();
-        for (turn, read) in reads.iter().enumerate() {
-            for next in unrequested.by_ref().take(if turn == 0 { READS_IN_FLIGHT_MAX } else { 1 }) {
-                pipeline
-                    .submit(|client, cookie, out| client.read(cookie, next.start, (next.end - next.start) as u32, out));
-            }
-            for (number, cluster) in
-                (read.start / CLUSTER_BYTES..).zip(pipeline.next_reply()?.chunks(CLUSTER_BYTES as usize))
-            {
-                writer.put(number, cluster)?;
-            }
-            copied += read.end - read.start;
-            pipeline.show_progress(read.end);
-        }
-    }
-    Ok(copied)
 }

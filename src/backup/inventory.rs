@@ -7,13 +7,13 @@
 //! Invariant: a name or a date is never proof. A backup without proof is treated as another resource's.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 
 use anyhow::{Result, bail};
 
+use super::directory::BackupDirectory;
+use super::header::Header;
 use super::origin::Origin;
-use super::qcow2::{ImageLabel, Reader};
-use super::{BackupDirectory, file_name, numbers};
+use super::qcow2::ImageLabel;
 use crate::control::identity::DataIdentity;
 use crate::io::date::date;
 use crate::model::ids::CheckpointId;
@@ -39,10 +39,10 @@ pub(super) struct Inventory {
 impl Inventory {
     /// Reads one header of each backup.
     pub(super) fn read(backup_dir: &BackupDirectory) -> Result<Self> {
-        let numbers = numbers(&backup_dir.0, |name| name.parse().ok().filter(|it: &u32| name == format!("{it:06}")))?;
+        let numbers = backup_dir.numbers()?;
         let mut readable = Vec::<ListedBackup>::new();
         for &number in &numbers {
-            let Some(Reader { label, origin, .. }) = open_any_image(backup_dir, number) else { continue };
+            let Some(Header { label, origin, .. }) = any_header(backup_dir, number) else { continue };
             let parent =
                 readable.last().filter(|it| it.number + 1 == number && label.parent == Some(it.label.checkpoint));
             let series = parent.map_or(label.checkpoint, |parent| parent.origin.series);
@@ -70,19 +70,18 @@ impl Inventory {
 }
 
 /// Fails if "the latest backup" is ambiguous, because the directory has backups of two volumes or two clusters.
-pub(crate) fn check_latest_is_unambiguous(backup_dir: &BackupDirectory) -> Result<()> {
+pub(super) fn check_latest_is_unambiguous(backup_dir: &BackupDirectory) -> Result<()> {
     let all = Inventory::read(backup_dir)?.readable;
     let Some(latest) = all.last() else { return Ok(()) };
     let Some(other) = all.iter().rfind(|it| it.origin.contradicts(&latest.origin)) else { return Ok(()) };
-    let [(one, one_date), (other, other_date)] = [other, latest].map(|it| {
-        (backup_dir.backup_dir(it.number).display().to_string(), date(CheckpointId(it.label.checkpoint).made()))
-    });
+    let [(one, one_date), (other, other_date)] =
+        [other, latest].map(|it| (backup_dir.backup_dir(it.number), date(CheckpointId(it.label.checkpoint).made())));
     bail!(
         "{one} of {one_date} and {other} of {other_date} are the latest backups of two different volumes with the same name; give the path of the one to restore"
     )
 }
 
-fn open_any_image(backup_dir: &BackupDirectory, number: u32) -> Option<Reader<File>> {
-    let open = |volume| File::open(backup_dir.backup_dir(number).join(file_name(volume))).and_then(Reader::new).ok();
-    backup_dir.volumes(number).ok()?.into_iter().find_map(open)
+pub(super) fn any_header(backup_dir: &BackupDirectory, number: u32) -> Option<Header> {
+    let read = |volume| backup_dir.header(number, volume).ok();
+    read(0).or_else(|| backup_dir.volumes(number).ok()?.into_iter().find_map(read))
 }

@@ -1,42 +1,63 @@
-//! Takes backups, and reads their directories. A backup is an ordinary client of the daemon and of its NBD exports.
+//! Takes, lists and restores backups. A backup is an ordinary client of the daemon and of its NBD exports.
 //!
 //! ```text
-//!   DIRECTORY/RESOURCE/000001/volume-0.qcow2  ◄── backing file ──  000002/volume-0.qcow2  ◄── …
+//!   LOCATION/RESOURCE/000001/volume-0.qcow2  ◄── backing file ──  000002/volume-0.qcow2  ◄── …
 //! ```
 //!
 //! Invariants: a backup gets its number only when all its volumes are durable, and only then is the previous backup's
-//! checkpoint deleted. A restore writes nothing until it has read and verified every file that it needs.
+//! checkpoint deleted. A restore overwrites nothing until it has read and verified every file that it needs.
 
+pub(crate) mod activity;
 mod create;
-pub(crate) mod inventory;
+mod directory;
+pub(crate) mod encryption;
+pub(crate) mod fuzzing;
+mod header;
+mod image;
+mod inventory;
+mod key_file;
+pub(crate) mod listing;
+mod location;
 mod origin;
-pub(crate) mod pipeline;
+mod pipeline;
 pub mod qcow2;
+pub(crate) mod restore;
 mod retention;
+mod s3;
+mod store;
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::create::take;
-use self::qcow2::Reader;
-use crate::client::admin::collect_responses;
+pub(crate) use self::location::Location;
+pub(crate) use self::s3::settings::environment;
+use crate::client::admin::{collect_responses, run_manager_command};
+use crate::control::backup_record::{self, Step, StepReply};
 use crate::control::status::ResourceStatus;
 use crate::control::{Request, Response, Verb};
 
 /// Which backup to take.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Job {
     pub(crate) resource: String,
+    /// The text of a [`Location`].
     pub(crate) directory: PathBuf,
     pub(crate) is_full: bool,
     /// Whether to do nothing if another node should take the backups.
     pub(crate) if_preferred: bool,
     /// The number of backups to keep. `None` keeps all.
     pub(crate) keep: Option<u32>,
+    /// The public keys to encrypt to. Without any, the backup is not encrypted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) recipients: Vec<String>,
+    /// The snapshot to read instead of the volume.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) snapshot: Option<String>,
 }
 
 /// What a backup reports while it runs.
@@ -63,85 +84,23 @@ impl Daemon {
         collect_responses(&self.socket, request, self.timeout)
     }
 
+    pub(crate) fn step(&self, resource: &str, step: &Step) -> Result<StepReply> {
+        // A snapshot takes as long as there is data to copy.
+        let timeout = Some(self.timeout).filter(|_| !matches!(step, Step::Save { .. }));
+        match run_manager_command(
+            &self.socket,
+            [backup_record::COMMAND, resource, &serde_json::to_string(step)?],
+            timeout,
+        )? {
+            Ok(json) => serde_json::from_str(&json).context("cannot decode shimaid's reply"),
+            Err(refusal) => Err(anyhow!("{}", refusal.complaint().unwrap_or_default())),
+        }
+    }
+
     pub(crate) fn status(&self, resource: &str) -> Result<ResourceStatus> {
         let lines = self.send(Request::new(Verb::Status, Some(resource)))?.into_iter();
         let mut all =
             lines.filter_map(|line| if let Response::Status(all) = line { Some(all) } else { None }).flatten();
         all.next().with_context(|| format!("{resource} is not up"))
     }
-}
-
-/// The directory that holds the backups of one resource.
-pub(crate) struct BackupDirectory(pub(crate) PathBuf);
-
-/// The qcow2 backing chain of one volume in one backup, newest file first.
-pub(crate) type Chain = Vec<(PathBuf, Reader<File>)>;
-
-impl BackupDirectory {
-    /// Returns the number of the latest backup, or 0 if there is none.
-    pub(crate) fn last_number(&self) -> Result<u32> {
-        Ok(numbers(&self.0, |name| name.parse().ok())?.pop().unwrap_or(0))
-    }
-
-    pub(crate) fn backup_dir(&self, number: u32) -> PathBuf {
-        self.0.join(format!("{number:06}"))
-    }
-
-    /// The directory of the backup that is being written or deleted.
-    fn partial_dir(&self) -> PathBuf {
-        self.0.join("partial")
-    }
-
-    /// Returns the numbers of the volumes that have an image in backup `number`.
-    fn volumes(&self, number: u32) -> Result<Vec<u16>> {
-        numbers(&self.backup_dir(number), volume_number)
-    }
-
-    /// Opens the backing chain of each volume in backup `number`, paired with the volume number.
-    pub(crate) fn chains(&self, number: u32) -> Result<Vec<(u16, Chain)>> {
-        // If the limit stays too low, opening a file reports the error.
-        let _ = crate::io::descriptor_limit::raise();
-        let dir = self.backup_dir(number);
-        let volumes = self.volumes(number)?;
-        ensure!(!volumes.is_empty(), "{} has no volume", dir.display());
-        let chains =
-            volumes.into_iter().map(|volume| Ok((volume, self.chain(number, volume)?))).collect::<Result<Vec<_>>>()?;
-        let all = chains[0].1[0].1.label.volumes;
-        ensure!(chains.len() as u64 == all, "{} has {} of {all} volumes", dir.display(), chains.len());
-        Ok(chains)
-    }
-
-    fn chain(&self, number: u32, volume: u16) -> Result<Chain> {
-        let mut chain = Chain::new();
-        for number in (1..=number).rev() {
-            let path = self.backup_dir(number).join(file_name(volume));
-            let reader = File::open(&path).and_then(Reader::new).with_context(|| path.display().to_string())?;
-            let is_next = chain.last().is_none_or(|(_, child)| child.label.parent == Some(reader.label.checkpoint));
-            ensure!(is_next, "{} is not the backup that the next one is based on", path.display());
-            let is_full = reader.label.parent.is_none();
-            chain.push((path, reader));
-            if is_full {
-                return Ok(chain);
-            }
-        }
-        bail!("{} has no full backup", self.0.display())
-    }
-}
-
-fn file_name(volume: u16) -> String {
-    format!("volume-{volume}.qcow2")
-}
-
-/// The inverse of [`file_name`].
-fn volume_number(name: &str) -> Option<u16> {
-    name.strip_prefix("volume-")?.strip_suffix(".qcow2")?.parse().ok().filter(|volume| name == file_name(*volume))
-}
-
-/// Parses the names in a directory with `number`, and returns the results sorted. Skips names that do not parse.
-fn numbers<T: Ord>(dir: &Path, number: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
-    let entries: Vec<_> =
-        std::fs::read_dir(dir).and_then(Iterator::collect).with_context(|| dir.display().to_string())?;
-    let mut numbers: Vec<T> = entries.iter().filter_map(|entry| number(entry.file_name().to_str()?)).collect();
-    numbers.sort_unstable();
-    Ok(numbers)
 }

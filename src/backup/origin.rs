@@ -2,6 +2,7 @@
 
 use bytes::{Buf, BufMut};
 use crc32c::crc32c;
+use serde::{Deserialize, Serialize};
 
 use crate::control::identity::DataIdentity;
 
@@ -9,7 +10,7 @@ use crate::control::identity::DataIdentity;
 const CLUSTER_NAME_BYTES_MAX: usize = 255;
 
 /// The resource that a backup was taken from. Releases before 0.3.0 did not record it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Origin {
     /// Shared by backups that are known to be of one resource: the checkpoint of the first of them.
     pub(super) series: u64,

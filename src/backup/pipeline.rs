@@ -1,22 +1,29 @@
 //! Keeps several requests in flight on one NBD connection, and returns the replies in request order.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 use bytes::{Bytes, BytesMut};
 
-use super::Output;
+use super::qcow2::CLUSTER_BYTES;
+use super::{Output, activity};
 use crate::client::nbd::Connection;
-use crate::nbd::client::{Client, ClientEvent};
+use crate::nbd::client::{Client, ClientEvent, extents};
 
+/// The size of one read. `READS_IN_FLIGHT_MAX` of them are in flight, so that the daemon reads while this process writes.
+const READ_BYTES: u64 = 16 * CLUSTER_BYTES;
+const READS_IN_FLIGHT_MAX: usize = 4;
+/// The range that one block status request covers.
+const QUERY_BYTES: u64 = 1 << 31;
 /// The reply timeout. It is longer than a failover delays requests.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) struct Pipeline<'a> {
     pub(crate) connection: Connection,
     /// The cookies of the requests whose replies have not been taken yet.
-    pending: std::ops::Range<u64>,
+    pending: Range<u64>,
     replies: BTreeMap<u64, Bytes>,
     report: &'a dyn Fn(Output),
     progress_shown_at: Instant,
@@ -38,6 +45,7 @@ impl<'a> Pipeline<'a> {
         let oldest = self.pending.next().expect("a request is pending");
         loop {
             if let Some(reply) = self.replies.remove(&oldest) {
+                activity::record();
                 return Ok(reply);
             }
             let events = self.connection.exchange(REPLY_TIMEOUT)?;
@@ -53,6 +61,44 @@ impl<'a> Pipeline<'a> {
     /// Takes and discards replies until at most `left` requests are outstanding.
     pub(crate) fn drain(&mut self, left: u64) -> Result<()> {
         (left..self.pending.end - self.pending.start).try_for_each(|_| self.next_reply().map(drop))
+    }
+
+    /// Reads the dirty extents, or else those that are not known to be zero, in whole clusters. Passes each piece to `visit` after
+    /// its offset, and returns the number of bytes.
+    pub(crate) fn read_extents(
+        &mut self,
+        only_dirty: bool,
+        visit: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
+    ) -> Result<u64> {
+        let is_wanted = |flags: u32| if only_dirty { flags & 1 != 0 } else { flags & 2 == 0 };
+        let (size, mut at, mut covered, mut copied) = (self.connection.bytes, 0, 0, 0);
+        while at < size {
+            self.submit(|client, cookie, out| client.block_status(cookie, at, QUERY_BYTES.min(size - at) as u32, out));
+            let (batch_start, mut reads) = (at, Vec::<Range<u64>>::new());
+            for extent in extents(self.next_reply()?) {
+                let start = (at - at % CLUSTER_BYTES).max(covered);
+                at += extent.bytes;
+                if is_wanted(extent.flags) {
+                    covered = at.next_multiple_of(CLUSTER_BYTES).min(size);
+                    reads.extend(
+                        (start..covered).step_by(READ_BYTES as usize).map(|from| from..covered.min(from + READ_BYTES)),
+                    );
+                }
+            }
+            ensure!(at > batch_start, "the server returned no block status for byte {at}");
+            let mut unrequested = reads.iter();
+            for (turn, read) in reads.iter().enumerate() {
+                for next in unrequested.by_ref().take(if turn == 0 { READS_IN_FLIGHT_MAX } else { 1 }) {
+                    self.submit(|client, cookie, out| {
+                        client.read(cookie, next.start, (next.end - next.start) as u32, out)
+                    });
+                }
+                visit(read.start, &self.next_reply()?)?;
+                copied += read.end - read.start;
+                self.show_progress(read.end);
+            }
+        }
+        Ok(copied)
     }
 
     /// Reports the progress up to byte `at`, at most once a second.

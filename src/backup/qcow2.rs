@@ -10,11 +10,15 @@
 //! 64 KiB clusters, no compression, no snapshots.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
 
 use bytes::{Buf, BufMut};
 use crc32c::{crc32c, crc32c_append};
+use serde::{Deserialize, Serialize};
 
+use super::header::{Header, decode_description, encode_description};
 use super::origin::Origin;
+use crate::control::identity::Description;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -32,6 +36,8 @@ const OUR_EXTENSION: u32 = u32::from_be_bytes(*b"shmi");
 const ORIGIN_EXTENSION: u32 = u32::from_be_bytes(*b"shmo");
 const BACKING_FORMAT_EXTENSION: u32 = 0xe279_2aca;
 const BACKING_NAME_OFFSET: u64 = 512;
+/// The place of the description in the first cluster, which other readers do not use.
+const DESCRIPTION: Range<usize> = 4 << 10..16 << 10;
 /// Flags of a table entry. `COPIED`: the cluster's refcount is 1. `ZERO`: the cluster reads as zeroes.
 const COPIED: u64 = 1 << 63;
 const ZERO: u64 = 1;
@@ -39,7 +45,7 @@ const ZERO: u64 = 1;
 const BYTES_MAX: u64 = 1 << 50;
 
 /// The header fields that identify the contents of a backup image.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageLabel {
     /// The size of the volume.
     pub bytes: u64,
@@ -82,6 +88,7 @@ pub struct Writer<F> {
     file: F,
     label: ImageLabel,
     pub(super) origin: Option<Origin>,
+    pub(super) description: Option<Description>,
     l1: Vec<u64>,
     /// The index and entries of the L2 table that is being filled.
     l2: Option<(u64, Vec<u64>)>,
@@ -95,12 +102,13 @@ impl<F: Write + Seek> Writer<F> {
     pub fn new(file: F, label: ImageLabel) -> Self {
         let clusters = 1 + label.tables().div_ceil(TABLE_CLUSTERS);
         let l1 = vec![0; label.tables() as usize];
-        Self { file, label, origin: None, l1, l2: None, clusters, sum: label.checksum() }
+        Self { file, label, origin: None, description: None, l1, l2: None, clusters, sum: label.checksum() }
     }
 
     /// Adds cluster `number` of the volume. Numbers must increase. The volume's last cluster may be short.
     pub fn put(&mut self, number: u64, data: &[u8]) -> io::Result<()> {
-        let data = if data.iter().fold(0, |all, byte| all | byte) == 0 { &[] } else { data };
+        let data =
+            if data.chunks(512).all(|sector| sector.iter().fold(0, |all, byte| all | byte) == 0) { &[] } else { data };
         if data.is_empty() && self.label.parent.is_none() {
             return Ok(());
         }
@@ -149,6 +157,10 @@ impl<F: Write + Seek> Writer<F> {
             header.resize(BACKING_NAME_OFFSET as usize, 0);
             header.put_slice(backing.as_bytes());
         }
+        if let Some(description) = &self.description {
+            header.resize(DESCRIPTION.start, 0);
+            header.extend(encode_description(description));
+        }
         header.resize(CLUSTER_BYTES as usize, 0);
         self.file.rewind()?;
         self.file.write_all(&[header, encode_table(&self.l1)].concat()).map(|()| self.file)
@@ -192,10 +204,10 @@ pub struct Reader<F> {
     file: F,
     /// Identifies the contents of the image.
     pub label: ImageLabel,
-    /// `None` if the extension is absent or damaged. The data can be restored without it.
-    pub(super) origin: Option<Origin>,
     l1: Vec<u64>,
     sum: u64,
+    /// The checksum of what the current scan has read, and its last offset.
+    scanned: (u32, u64),
 }
 
 fn corruption_error<T>(what: &str) -> io::Result<T> {
@@ -205,25 +217,9 @@ fn corruption_error<T>(what: &str) -> io::Result<T> {
 impl<F: Read + Seek> Reader<F> {
     /// Creates a reader of a qcow2 image, and reads the image's header.
     pub fn new(mut file: F) -> io::Result<Self> {
-        let header = read_at(&mut file, 0, BACKING_NAME_OFFSET)?;
-        let (bytes, mut ours) = ((&header[24..]).get_u64(), &header[HEADER_BYTES as usize..]);
-        if !header.starts_with(MAGIC) || ours.get_u64() >> 32 != u64::from(OUR_EXTENSION) || bytes > BYTES_MAX {
-            return corruption_error(
-                "the file differs from what `shimai backup` wrote; `qemu-img convert` may still read it",
-            );
-        }
-        let label = ImageLabel {
-            bytes,
-            checkpoint: ours.get_u64(),
-            parent: Some(ours.get_u64()).filter(|it| *it != 0),
-            volumes: ours.get_u64(),
-        };
-        // The refcount table is the last thing in the file.
-        read_at(&mut file, (&header[48..]).get_u64(), CLUSTER_BYTES)?;
-        let l1 = read_table(&mut file, (&header[40..]).get_u64(), label.tables())?;
-        let (sum, extension, length) = (ours.get_u64(), ours.get_u32(), ours.get_u32() as usize);
-        let origin = ours.get(..length).filter(|_| extension == ORIGIN_EXTENSION).and_then(Origin::decode);
-        Ok(Self { file, label, origin, l1, sum })
+        let (Header { label, .. }, l1_offset, sum) = read_header(&mut file)?;
+        let l1 = read_table(&mut file, l1_offset, label.tables())?;
+        Ok(Self { file, label, l1, sum, scanned: (label.checksum(), 0) })
     }
 
     /// Returns the clusters present in L2 table `table`, each with its cluster number in the volume.
@@ -244,31 +240,82 @@ impl<F: Read + Seek> Reader<F> {
 
     /// Reads the whole image, and fails if a table is damaged or the checksum does not match.
     pub fn verify(&mut self) -> io::Result<()> {
-        let (mut sum, mut last) = (self.label.checksum(), 0);
-        // Offsets must increase, so that a small damaged file cannot take long to verify.
-        let mut follow = |offset| {
-            if std::mem::replace(&mut last, offset) < offset { Ok(()) } else { corruption_error("a table is damaged") }
-        };
-        for (table, offset) in (0..).zip(self.l1.clone()).filter(|(_, offset)| *offset != 0) {
-            for (number, cluster) in self.clusters(table)? {
-                if let Cluster::At(offset) = cluster {
-                    follow(offset)?;
-                }
-                sum = update_checksum(sum, number, &self.read(number, cluster)?);
-            }
-            follow(offset)?;
+        (0..self.label.tables()).try_for_each(|table| self.scan(table, &mut |_, _| io::Result::Ok(())))?;
+        self.end_scan()
+    }
+
+    /// Passes the number and the data of each cluster of an L2 table to `visit`. A scan takes all tables in order.
+    pub(super) fn scan<E: From<io::Error>>(
+        &mut self,
+        table: u64,
+        visit: &mut dyn FnMut(u64, Vec<u8>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if table == 0 {
+            self.scanned = (self.label.checksum(), 0);
         }
-        if u64::from(sum) == self.sum { Ok(()) } else { corruption_error("its checksum is wrong") }
+        let Some(&table_offset) = self.l1.get(table as usize).filter(|offset| **offset != 0) else { return Ok(()) };
+        for (number, cluster) in self.clusters(table)? {
+            if let Cluster::At(offset) = cluster {
+                self.advance_scan(offset)?;
+            }
+            let data = self.read(number, cluster)?;
+            self.scanned.0 = update_checksum(self.scanned.0, number, &data);
+            visit(number, data)?;
+        }
+        Ok(self.advance_scan(table_offset)?)
+    }
+
+    /// Offsets must increase, so that a small damaged file cannot take long to verify.
+    fn advance_scan(&mut self, offset: u64) -> io::Result<()> {
+        if std::mem::replace(&mut self.scanned.1, offset) < offset {
+            Ok(())
+        } else {
+            corruption_error("a table is damaged")
+        }
+    }
+
+    /// Fails unless the scan has read what was written.
+    pub(super) fn end_scan(&self) -> io::Result<()> {
+        if u64::from(self.scanned.0) == self.sum { Ok(()) } else { corruption_error("its checksum is wrong") }
     }
 }
 
+/// Returns the header, the offset of the L1 table and the checksum. Fails if the file is truncated.
+pub(super) fn read_header(file: &mut (impl Read + Seek)) -> io::Result<(Header, u64, u64)> {
+    let header = read_at(file, 0, DESCRIPTION.end as u64)?;
+    let (bytes, mut ours) = ((&header[24..]).get_u64(), &header[HEADER_BYTES as usize..]);
+    if !header.starts_with(MAGIC) || ours.get_u64() >> 32 != u64::from(OUR_EXTENSION) || bytes > BYTES_MAX {
+        return corruption_error(
+            "the file differs from what `shimai backup` wrote; `qemu-img convert` may still read it",
+        );
+    }
+    let label = ImageLabel {
+        bytes,
+        checkpoint: ours.get_u64(),
+        parent: Some(ours.get_u64()).filter(|it| *it != 0),
+        volumes: ours.get_u64(),
+    };
+    // The refcount table is the last thing in the file.
+    let file_bytes = file.seek(SeekFrom::End(0))?;
+    if file_bytes < (&header[48..]).get_u64().saturating_add(CLUSTER_BYTES) {
+        return corruption_error("it is truncated");
+    }
+    let (sum, extension, length) = (ours.get_u64(), ours.get_u32(), ours.get_u32() as usize);
+    let origin = ours.get(..length).filter(|_| extension == ORIGIN_EXTENSION).and_then(Origin::decode);
+    let description = decode_description(&header[DESCRIPTION]);
+    Ok((Header { label, origin, description, file_bytes, encryption: None }, (&header[40..]).get_u64(), sum))
+}
+
 fn read_at(file: &mut (impl Read + Seek), offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
-    let mut read = Vec::with_capacity(bytes.min(CLUSTER_BYTES) as usize);
+    if offset > 2 * BYTES_MAX {
+        return corruption_error("a table is damaged");
+    }
+    let mut read = vec![0; bytes as usize];
     file.seek(SeekFrom::Start(offset))?;
-    if file.take(bytes).read_to_end(&mut read)? as u64 == bytes {
-        Ok(read)
-    } else {
-        corruption_error("it is truncated")
+    super::activity::record();
+    match file.read_exact(&mut read) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => corruption_error("it is truncated"),
+        result => result.map(|()| read),
     }
 }
 

@@ -4,15 +4,12 @@
 //! has read those and their chains from the disk and found them intact.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
+use super::directory::BackupDirectory;
 use super::inventory::ListedBackup;
-use super::qcow2::Reader;
-use super::{BackupDirectory, file_name, numbers, volume_number};
+use super::store::directory_name;
 
 /// Applies `--keep` to a directory, and remembers which backups it has verified.
 pub(super) struct Retention<'a> {
@@ -34,7 +31,7 @@ impl<'a> Retention<'a> {
         // The newest goes first, so that each backup that is left after a crash still has its chain.
         for backup in obsolete.iter().rev() {
             let dir = self.backup_dir.backup_dir(backup.number);
-            delete(self.backup_dir, &dir).with_context(|| dir.display().to_string())?;
+            self.backup_dir.store.delete(&directory_name(backup.number)).context(dir)?;
         }
         Ok(obsolete.len())
     }
@@ -62,44 +59,13 @@ impl<'a> Retention<'a> {
 fn verify(backup_dir: &BackupDirectory, backup: &ListedBackup) -> Result<()> {
     let (dir, volumes) = (backup_dir.backup_dir(backup.number), backup_dir.volumes(backup.number)?);
     let all = backup.label.volumes;
-    ensure!(volumes.len() as u64 == all, "{} has {} of {all} volumes", dir.display(), volumes.len());
-    for path in volumes.into_iter().map(|volume| dir.join(file_name(volume))) {
-        let name = || path.display().to_string();
-        let file = File::open(&path).with_context(name)?;
-        // The page cache would hide a bad sector. A file system that rejects the advice is read as it is.
-        let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
-        let mut reader = Reader::new(file).with_context(name)?;
-        let is_same = reader.label.checkpoint == backup.label.checkpoint;
-        ensure!(is_same, "{} contains a volume of another backup", dir.display());
-        reader.verify().with_context(name)?;
+    ensure!(volumes.len() as u64 == all, "{} has {} of {all} volumes", dir, volumes.len());
+    for volume in volumes {
+        let is_same = backup_dir.header(backup.number, volume)?.label.checkpoint == backup.label.checkpoint;
+        ensure!(is_same, "{} contains a volume of another backup", dir);
+        backup_dir.verify(backup.number, volume)?;
     }
     Ok(())
-}
-
-fn delete(backup_dir: &BackupDirectory, dir: &Path) -> Result<()> {
-    images_in(dir)?;
-    // The next backup removes this name if the deletion is interrupted.
-    fs::rename(dir, backup_dir.partial_dir())?;
-    File::open(&backup_dir.0)?.sync_all()?;
-    remove_partial(backup_dir)
-}
-
-/// Removes the backup that was being written or deleted, if there is one.
-pub(super) fn remove_partial(backup_dir: &BackupDirectory) -> Result<()> {
-    let partial = backup_dir.partial_dir();
-    if partial.try_exists()? {
-        images_in(&partial)?.iter().try_for_each(fs::remove_file)?;
-        fs::remove_dir(&partial)?;
-    }
-    Ok(())
-}
-
-/// The files of a directory that is about to be deleted. Fails unless all of them have the name of an image.
-fn images_in(dir: &Path) -> Result<Vec<PathBuf>> {
-    let images = numbers(dir, |name| volume_number(name).map(|_| dir.join(name)))?;
-    let has_only_images = !dir.is_symlink() && fs::read_dir(dir)?.count() == images.len();
-    ensure!(has_only_images, "it has files that are not part of a backup");
-    Ok(images)
 }
 
 #[cfg(test)]

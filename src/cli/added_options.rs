@@ -2,10 +2,15 @@
 //!
 //! A command declares such a flag with `#[command(arg = ...)]`, and [`AddedOptions`] reads it from the matches.
 
+use std::path::PathBuf;
+
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
 use crate::control::{Request, Verb};
 
+const ENCRYPT_TO: &str = "added-encrypt-to";
+const IDENTITY: &str = "added-identity";
+const NO_SNAPSHOT: &str = "added-no-snapshot";
 const FORCE: &str = "added-force";
 const FULL: &str = "added-full";
 const JSON: &str = "added-json";
@@ -60,6 +65,26 @@ pub(super) fn keep_backups() -> Arg {
     Arg::new(KEEP).long("keep").value_name("N").value_parser(clap::value_parser!(u32).range(1..)).help(help)
 }
 
+/// Defines the `--encrypt-to` option of `backup`.
+pub(super) fn encrypt_to() -> Arg {
+    let help = "Encrypt the backup to this public age key, or to the keys in this file; this option can be repeated";
+    Arg::new(ENCRYPT_TO).long("encrypt-to").value_name("KEY|FILE").action(ArgAction::Append).help(help)
+}
+
+/// Defines the `--identity` option of `restore`.
+pub(super) fn identity() -> Arg {
+    let help = "The file with the secret age key of an encrypted backup";
+    Arg::new(IDENTITY).long("identity").value_name("FILE").value_parser(clap::value_parser!(PathBuf)).help(help)
+}
+
+/// Defines the `--no-snapshot` option of `restore`.
+pub(super) fn no_snapshot() -> Arg {
+    Arg::new(NO_SNAPSHOT)
+        .long("no-snapshot")
+        .action(ArgAction::SetTrue)
+        .help("Do not keep the replaced data in a snapshot")
+}
+
 /// The values of these flags.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AddedOptions {
@@ -68,6 +93,9 @@ pub(super) struct AddedOptions {
     pub(super) full: bool,
     pub(super) json: bool,
     pub(super) keep_backups: Option<u32>,
+    pub(super) encrypt_to: Vec<String>,
+    pub(super) identity: Option<PathBuf>,
+    pub(super) no_snapshot: bool,
 }
 
 impl AddedOptions {
@@ -87,7 +115,19 @@ impl FromArgMatches for AddedOptions {
         let commands = || std::iter::successors(matches.subcommand(), |(_, outer)| outer.subcommand());
         let is_set = |id| commands().any(|(_, it)| matches!(it.try_get_one(id), Ok(Some(&true))));
         let keep_backups = matches.subcommand().and_then(|(_, it)| it.try_get_one::<u32>(KEEP).ok()?.copied());
-        Ok(Self { force: is_set(FORCE), wait: is_set(WAIT), full: is_set(FULL), json: is_set(JSON), keep_backups })
+        let encrypt_to =
+            commands().filter_map(|(_, it)| it.try_get_many::<String>(ENCRYPT_TO).ok()?).flatten().cloned().collect();
+        let identity = commands().find_map(|(_, it)| it.try_get_one::<PathBuf>(IDENTITY).ok()?.cloned());
+        Ok(Self {
+            encrypt_to,
+            identity,
+            no_snapshot: is_set(NO_SNAPSHOT),
+            force: is_set(FORCE),
+            wait: is_set(WAIT),
+            full: is_set(FULL),
+            json: is_set(JSON),
+            keep_backups,
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

@@ -84,6 +84,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("shimai node standby alpha", "Move all services off a node before maintenance"),
     ("shimai quorum explain", "See which member failures the cluster would survive"),
     ("shimai backup data /mnt/backups", "Take a backup; the first is full, and later ones are incremental"),
+    ("shimai backups s3://vault/lab", "List the backups of all volumes in a bucket"),
+    ("shimai volume create data --from-backup /mnt/backups", "Create a volume again from its latest backup"),
     ("shimai restore --dry-run data /mnt/backups/data", "Verify the latest backup without restoring it"),
     ("shimai restore data /mnt/backups/data/000002", "Restore the second backup"),
     ("shimai checkpoint list data", "List the checkpoints of a resource"),

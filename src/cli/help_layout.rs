@@ -27,7 +27,7 @@ const GROUPS: &[(&str, &str, &[&str])] = &[
     (
         ALL,
         "Backups and block devices",
-        &["backup", "restore", "checkpoint", "map", "attach-device", "detach-device", "check-device"],
+        &["backup", "backups", "restore", "checkpoint", "map", "attach-device", "detach-device", "check-device"],
     ),
     (
         ALL,

@@ -104,6 +104,13 @@ impl Settable {
     }
 }
 
+/// Whether an option can go from one cluster to another: it is no program or path, and no part of the authentication.
+pub(crate) fn is_portable(name: &str) -> bool {
+    let spec = [Section::Net, Section::Disk, Section::Options].into_iter().find_map(|section| find(section, name));
+    spec.is_some_and(|spec| !matches!(spec.kind, Kind::Text(_)) || name.ends_with("-alg") || name == "scrub-interval")
+        && !["tls", "cram-hmac-alg"].contains(&name)
+}
+
 /// Options of the disk section that DRBD 9 has for each peer.
 const PEER_DEVICE: [&str; 7] =
     ["resync-rate", "c-plan-ahead", "c-delay-target", "c-fill-target", "c-max-rate", "c-min-rate", "bitmap"];

@@ -12,6 +12,7 @@
 //! The socket is in `cli::client` and `daemon`. `replica` decides whether a request is allowed.
 
 pub(crate) mod backup;
+pub(crate) mod backup_record;
 pub(crate) mod causes;
 pub mod checkpoint;
 pub mod checksums;

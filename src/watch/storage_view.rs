@@ -179,6 +179,7 @@ fn volume_state(
         Some(OperationKind::RemoveCopy) => VolumeState::RemovingCopy,
         Some(OperationKind::Convert) => VolumeState::Converting,
         Some(_) => VolumeState::Replacing,
+        None if volume.restore.is_some() => VolumeState::Restoring,
         None if !has_primary => VolumeState::Stopped,
         None if is_moving => VolumeState::ChangingSite,
         None if mount == Some(MountState::Unformatted) => VolumeState::Formatting,

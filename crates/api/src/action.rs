@@ -180,6 +180,9 @@ pub struct CreateVolume {
     /// Follow the multi-copy rules even with two copies.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub multi_copy: bool,
+    /// Serve the volume only after `shimai restore` has filled it. The called node gets a copy, and `mount` is only checked.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_restore: bool,
     /// The directory at which the Primary mounts the volume's file system.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mount: Option<String>,

@@ -135,8 +135,6 @@ pub struct PrepareRestore {
     pub resource: String,
     /// Continue although it has NBD clients.
     pub force: bool,
-    /// Whether the writes begin now, so that the contents get a new id.
-    pub begins: bool,
 }
 
 /// Has a node with a current copy take the backup of a volume.
@@ -146,8 +144,10 @@ pub struct PrepareRestore {
 pub struct ForwardBackup {
     /// The volume's name.
     pub volume: String,
-    /// The absolute path of an existing directory on that node.
+    /// The absolute path of an existing directory on that node, or an `s3://` URL.
     pub directory: String,
+    /// The public age keys to encrypt the backup to.
+    pub recipients: Vec<String>,
     /// Begin a new chain.
     pub full: bool,
     /// How many backups to keep. The default is all.

@@ -56,6 +56,7 @@ impl Manager {
         if self.isolation().is_none() {
             let state = self.consensus().latest();
             warnings.extend(health::of_failover(&state, &effective::configuration(&state), &self.loss_risks(&state)));
+            warnings.extend(health::of_restores(&state));
             warnings.extend(health::of_schedules(&state, now()));
         }
         Health::new(&self.glance(), warnings)

@@ -1,41 +1,45 @@
 //! Tests which backups retention deletes from a directory with foreign, unlabelled and damaged ones.
 
+use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 use tempfile::TempDir;
 
 use super::*;
+use crate::backup::Location;
 use crate::backup::inventory::{Inventory, check_latest_is_unambiguous};
 use crate::backup::origin::Origin;
 use crate::backup::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
+use crate::backup::store::{PLAIN, file_path};
 use crate::control::identity::DataIdentity;
 use crate::model::ids::CheckpointId;
 
 /// Backups of two volumes each. The checkpoint of a backup equals its number.
 struct Backups {
     dir: BackupDirectory,
-    _temporary: TempDir,
+    temporary: TempDir,
 }
 
 impl Backups {
     /// Writes chains, each given by its length and its origin.
     fn new(chains: &[(u32, Option<Origin>)]) -> Self {
         let temporary = TempDir::new().unwrap();
-        let dir = BackupDirectory(temporary.path().into());
+        let dir = BackupDirectory::open(Location::Directory(temporary.path().into())).unwrap();
         let all = chains.iter().flat_map(|(length, origin)| (0..*length).map(move |place| (place, origin)));
         for (number, (place, origin)) in (1_u32..).zip(all) {
-            fs::create_dir(dir.backup_dir(number)).unwrap();
+            fs::create_dir(temporary.path().join(directory_name(number))).unwrap();
             let checkpoint = u64::from(number);
             let parent = (place > 0).then_some(checkpoint - 1);
             for volume in [0, 1] {
-                let file = File::create_new(dir.backup_dir(number).join(file_name(volume))).unwrap();
+                let file = File::create_new(temporary.path().join(file_path(number, volume, PLAIN))).unwrap();
                 let mut writer = Writer::new(file, ImageLabel { bytes: 512, checkpoint, parent, volumes: 2 });
                 writer.origin.clone_from(origin);
                 writer.put(0, &[7; 512]).unwrap();
                 writer.finish(parent.map(|_| "parent")).unwrap();
             }
         }
-        Self { dir, _temporary: temporary }
+        Self { dir, temporary }
     }
 
     /// Runs the retention, and returns the numbers that are left.
@@ -47,7 +51,12 @@ impl Backups {
 }
 
 fn identity(cluster: &str, volume_id: Option<u64>, generations: &[u64]) -> DataIdentity {
-    DataIdentity { cluster: Some(cluster.into()), volume_id, generations: generations.to_vec(), is_multi_copy: None }
+    DataIdentity {
+        cluster: Some(cluster.into()),
+        volume_id,
+        generations: generations.to_vec(),
+        ..DataIdentity::default()
+    }
 }
 
 #[test]
@@ -101,20 +110,7 @@ fn damaged_backup_and_those_based_on_it_do_not_count_as_kept() {
     let own = identity("lab", Some(1), &[]);
     for damage in damages {
         let backups = Backups::new(&vec![(2, Some(Origin::new(1, &own))); 3]);
-        damage(&backups.dir.backup_dir(5).join(file_name(1)));
+        damage(&backups.temporary.path().join(file_path(5, 1, PLAIN)));
         assert_eq!(backups.keep(1, &own, &[]), [3, 4, 5, 6]);
     }
-}
-
-#[test]
-fn partial_directory_is_removed_only_if_it_has_nothing_but_images() {
-    let backups = Backups::new(&[(1, None)]);
-    let partial = backups.dir.partial_dir();
-    fs::rename(backups.dir.backup_dir(1), &partial).unwrap();
-    fs::write(partial.join("notes"), "mine").unwrap();
-    assert!(remove_partial(&backups.dir).is_err());
-    assert_eq!(fs::read_dir(&partial).unwrap().count(), 3);
-    fs::remove_file(partial.join("notes")).unwrap();
-    remove_partial(&backups.dir).unwrap();
-    assert!(!partial.exists());
 }

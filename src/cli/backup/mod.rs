@@ -11,6 +11,8 @@ use clap::{Args, Subcommand};
 
 use super::arguments::Common;
 use crate::backup::Daemon;
+#[doc(hidden)]
+pub use crate::backup::fuzzing::fuzz_parsers;
 pub use crate::backup::qcow2;
 use crate::control::status::ResourceStatus;
 use crate::control::{Request, Response, Verb};
@@ -23,10 +25,11 @@ pub use self::{BackupCommand as Backups, CheckpointCommand as Checkpoint, Checkp
 #[derive(Clone, Debug, Subcommand)]
 pub enum BackupCommand {
     /// Take a full or incremental backup of all volumes, preferably on the Secondary
-    #[command(arg = super::added_options::keep_backups())]
+    #[command(arg = super::added_options::keep_backups(), arg = super::added_options::encrypt_to())]
     Backup(Backup),
     /// Overwrite the volumes with a backup; run it on the Primary
     #[command(arg = super::added_options::force_restore())]
+    #[command(arg = super::added_options::identity(), arg = super::added_options::no_snapshot())]
     Restore(Restore),
     /// Manage checkpoints for incremental backups with other programs
     #[command(subcommand)]
@@ -36,9 +39,9 @@ pub enum BackupCommand {
 /// Options of `backup`.
 #[derive(Args, Clone, Debug)]
 pub struct Backup {
-    /// Name of the resource
+    /// Name of the resource, or VOLUME@SNAPSHOT
     pub resource: String,
-    /// The backup is written to DIRECTORY/RESOURCE/NUMBER
+    /// The backup is written to DIRECTORY/RESOURCE/NUMBER; DIRECTORY can be `s3://BUCKET/PREFIX`
     pub folder: PathBuf,
     /// Take a full backup, which does not depend on earlier ones
     #[arg(long)]
@@ -114,10 +117,10 @@ impl CheckpointCommand {
     }
 }
 
-pub(super) use restore::restore;
+pub(super) use restore::{Restoration, restore};
 pub(super) use take::backup;
 
-fn daemon(common: &Common) -> Daemon {
+pub(super) fn daemon(common: &Common) -> Daemon {
     Daemon { socket: common.socket(), timeout: common.deadline(false).expect("these commands always have a deadline") }
 }
 

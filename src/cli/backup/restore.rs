@@ -1,172 +1,158 @@
-//! The `restore` command. It takes each cluster from the newest image of the chain that has it, and writes it through
-//! the Primary's export, which updates all copies. No other client can open the volume meanwhile.
-
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+//! The `restore` command. It writes a backup through the Primary's export, which updates all copies. No other client can open the
+//! volume meanwhile, and the daemon has a record of the restore from before its first write until after its last.
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::qcow2::{CLUSTER_BYTES, TABLE_CLUSTERS};
 use super::take::Printer;
-use super::{Restore, status};
+use super::{Restore, daemon, status};
 use crate::api::{self, PrepareRestore, Reply, build};
-use crate::backup::pipeline::Pipeline;
-use crate::backup::{BackupDirectory, Chain};
+use crate::backup::restore::{OpenBackup, Target};
 use crate::cli::arguments::Common;
 use crate::cli::client::manager_request;
-use crate::cli::nbd::{Connection, ExportAddress};
 use crate::cli::{confirmation, storage};
 use crate::cluster::storage::RESTORE_NOTE;
+use crate::control::backup_record::Step;
 use crate::control::{Request, Response, Verb};
-use crate::io::date::date;
-use crate::model::ids::CheckpointId;
 use crate::model::state::Role;
-use crate::nbd::terms::EXCLUSIVE;
-
-/// The maximum number of writes in flight.
-const WRITES_IN_FLIGHT_MAX: u64 = 32;
 
 pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> {
-    let path = options.backup.canonicalize().with_context(|| options.backup.display().to_string())?;
-    let path = resource_directory(path, &options.resource);
-    let (backup_dir, number) = match BackupDirectory(path.clone()).last_number()? {
-        0 => (BackupDirectory(path.with_file_name("")), path.file_name().and_then(|name| name.to_str()?.parse().ok())),
-        last if options.dry_run => (BackupDirectory(path.clone()), Some(last)),
-        last => {
-            let backup_dir = BackupDirectory(path.clone());
-            crate::backup::inventory::check_latest_is_unambiguous(&backup_dir)?;
-            (backup_dir, Some(last))
-        }
-    };
-    let number = number.with_context(|| {
-        format!(
-            "{} has no backup of {}; give the DIRECTORY of `backup`, DIRECTORY/RESOURCE or DIRECTORY/RESOURCE/NUMBER",
-            path.display(),
-            options.resource
-        )
-    })?;
-    let mut chains = backup_dir.chains(number)?;
-    let checkpoint = chains[0].1[0].1.label.checkpoint;
-    let (name, backup) = (
-        &options.resource,
-        format!("{} of {}", backup_dir.backup_dir(number).display(), date(CheckpointId(checkpoint).made())),
-    );
-    ensure!(
-        chains.iter().all(|(_, chain)| chain[0].1.label.checkpoint == checkpoint),
-        "{backup} contains a volume of another backup"
-    );
-    if !options.dry_run {
-        exports(common, name, &chains, false)?;
-        let losses = Vec::from_iter(
-            (!options.yes).then(|| format!("all data on {name} will be replaced by {backup}, on both nodes")),
-        );
-        if let Err(exit) = confirmation::require_confirmation(&losses, "Restore it?", "restore --yes") {
-            return Ok(exit);
-        }
-    }
-    for (path, reader) in chains.iter_mut().flat_map(|(_, chain)| chain) {
-        reader.verify().with_context(|| format!("nothing was restored: {}", path.display()))?;
-    }
+    let name = &options.resource;
+    let mut backup = OpenBackup::find(&options.backup, name, common.added.identity.as_deref())?;
     if options.dry_run {
+        backup.verify()?;
         tell!("{backup} is intact");
         return Ok(0);
     }
-    // Check the exports again, because the verification may have taken hours.
-    for (export, (volume, chain)) in exports(common, name, &chains, true)?.iter().zip(&mut chains) {
-        let written = Connection::open(export).and_then(|connection| {
-            let printer = Printer::new("restore");
-            write(&mut Pipeline::new(connection, &|output| printer.print(output)), chain)
-        });
-        if let Err(error) = &written {
-            report_to_timeline(common, name, "failed", &format!("volume {volume}: {error:#}"));
-        }
-        written.with_context(|| format!("{name} is only partly restored, so repeat the restore: volume {volume}"))?;
+    backup.check_is_unambiguous()?;
+    let run = Restoration::new(common, name)?;
+    run.exports(&backup)?.1.iter().for_each(|warning| remark!("{warning}"));
+    let takes_snapshot = run.check_with_cluster(&backup)? && !common.added.no_snapshot;
+    let losses = Vec::from_iter(
+        (!options.yes).then(|| format!("all data on {name} will be replaced by {backup}, on both nodes")),
+    );
+    if let Err(exit) = confirmation::require_confirmation(&losses, "Restore it?", "restore --yes") {
+        return Ok(exit);
     }
-    report_to_timeline(common, name, "done", &backup);
+    backup.verify()?;
+    let snapshot = run.write(&mut backup, takes_snapshot)?;
     tell!("{name} was restored from {backup}");
+    if let Some(snapshot) = snapshot {
+        tell!("{}", api::Note::ReplacedDataSaved { volume: name.clone(), snapshot });
+    }
     Ok(0)
 }
 
-/// Returns `path/resource` if that has backups, which means that `path` was given to `backup`. Otherwise returns `path`.
-fn resource_directory(path: PathBuf, resource: &str) -> PathBuf {
-    let inner = BackupDirectory(path.join(resource));
-    if inner.last_number().is_ok_and(|last| last > 0) { inner.0 } else { path }
+/// The restore of one resource on this node.
+pub(in crate::cli) struct Restoration<'a> {
+    common: &'a Common,
+    name: &'a str,
+    /// Whether the daemon is from before 0.3.0, as after a package upgrade. It checks no users and keeps no record.
+    has_old_daemon: bool,
 }
 
-fn report_to_timeline(common: &Common, name: &str, outcome: &str, detail: &str) {
-    // The outcome of the restore does not depend on it, and an older daemon refuses the request.
-    let _ = super::send_request(common, manager_request([RESTORE_NOTE, name, outcome, detail]));
-}
-
-/// Returns the export of each volume. Fails unless this node is Primary and the volumes match the backup, are unused
-/// and are large enough. With `begins`, the daemon records that the contents are being replaced.
-fn exports(common: &Common, name: &str, chains: &[(u16, Chain)], begins: bool) -> Result<Vec<ExportAddress>> {
-    let status = status(common, name)?;
-    ensure!(status.role == Role::Primary, "{name} is {} on this node; restore it on the Primary", status.role);
-    let (ours, theirs): (Vec<_>, Vec<_>) =
-        (status.volumes.iter().map(|it| it.number).collect(), chains.iter().map(|it| it.0).collect());
-    ensure!(ours == theirs, "{name} has the volumes {ours:?}, but the backup has {theirs:?}");
-    let open = status.volumes.iter().find(|volume| volume.open).map(|volume| volume.number);
-    let exports = status.volumes.into_iter().zip(chains).map(|(volume, (number, chain))| {
-        let (has, needs) = (volume.size_sectors * 512, chain[0].1.label.bytes);
-        ensure!(
-            has >= needs,
-            "{name}/{number} has {has} bytes, but the backup needs {needs}; grow it first, with `shimai volume grow` or `shimai resize`"
-        );
-        volume.nbd.into_iter().next().context("it is not exported")?.parse()
-    });
-    let mut exports = exports.collect::<Result<Vec<ExportAddress>>>()?;
-    if has_user_check(common)? {
-        let check = build!(PrepareRestore { resource: name.into(), force: common.added.force, begins });
-        let reply =
-            storage::call(&common.socket(), &api::Request::PrepareRestore(check), common.deadline(false), &mut drop)?;
-        if let (Reply::Change(change), false) = (reply, begins) {
-            change.lines().for_each(|warning| remark!("{warning}"));
-        }
-        exports.iter_mut().for_each(|address| address.export += EXCLUSIVE);
-    } else if let Some(number) = open {
-        bail!("{name}/{number} is in use; unmount it and disconnect its clients");
+impl<'a> Restoration<'a> {
+    pub(in crate::cli) fn new(common: &'a Common, name: &'a str) -> Result<Self> {
+        let replies = super::send_request(common, Request::new(Verb::Version, None))?;
+        let is_old = |version: &str| version.split(' ').any(|it| it.starts_with("0.1.") || it.starts_with("0.2."));
+        let has_old_daemon = replies.iter().any(|reply| matches!(reply, Response::Text(version) if is_old(version)));
+        Ok(Self { common, name, has_old_daemon })
     }
-    Ok(exports)
-}
 
-/// Whether the daemon can check the users of a volume. One from before 0.3.0 still runs after a package upgrade.
-fn has_user_check(common: &Common) -> Result<bool> {
-    let replies = super::send_request(common, Request::new(Verb::Version, None))?;
-    let is_old = |version: &str| version.split(' ').any(|it| it.starts_with("0.1.") || it.starts_with("0.2."));
-    Ok(!replies.iter().any(|reply| matches!(reply, Response::Text(version) if is_old(version))))
-}
-
-fn write(pipeline: &mut Pipeline<'_>, chain: &mut Chain) -> Result<()> {
-    let (label, mut done) = (chain[0].1.label, 0);
-    for table in 0..label.tables() {
-        let mut newest = BTreeMap::new();
-        for (file, (_, reader)) in chain.iter_mut().enumerate().rev() {
-            newest.extend(reader.clusters(table)?.into_iter().map(|(number, cluster)| (number, (file, cluster))));
+    /// Fails if the cluster knows a newer backup. Returns whether there is room to keep the replaced data.
+    fn check_with_cluster(&self, backup: &OpenBackup) -> Result<bool> {
+        if self.has_old_daemon {
+            return Ok(false);
         }
-        for (&number, &(file, cluster)) in newest.range(..label.bytes.div_ceil(CLUSTER_BYTES)) {
-            let (at, mut data) = (number * CLUSTER_BYTES, chain[file].1.read(number, cluster)?);
-            // The volume may have been larger when an older image of the chain was taken.
-            data.truncate(CLUSTER_BYTES.min(label.bytes - at) as usize);
-            if !data.is_empty() {
-                write_zeroes(pipeline, done, at)?;
-                pipeline.submit(|client, cookie, out| client.write(cookie, at, &data, false, out));
-                done = at + data.len() as u64;
+        let obstacle = daemon(self.common).step(self.name, &Step::Check(backup.summary.clone()))?.obstacle;
+        Ok(obstacle
+            .inspect(|why| remark!("WARNING: the replaced data will not be kept in a snapshot: {why}"))
+            .is_none())
+    }
+
+    /// Returns the URI of each volume, and the warnings of `--force`. Fails unless this node is Primary and the volumes match the
+    /// backup, are unused and are large enough.
+    fn exports(&self, backup: &OpenBackup) -> Result<(Vec<String>, Vec<String>)> {
+        let Self { common, name, .. } = *self;
+        let status = status(common, name)?;
+        ensure!(status.role == Role::Primary, "{name} is {} on this node; restore it on the Primary", status.role);
+        let (ours, theirs): (Vec<_>, Vec<_>) =
+            (status.volumes.iter().map(|it| it.number).collect(), backup.volumes.iter().map(|it| it.number).collect());
+        ensure!(ours == theirs, "{name} has the volumes {ours:?}, but the backup has {theirs:?}");
+        let open = status.volumes.iter().find(|volume| volume.open).map(|volume| volume.number);
+        let uris = status.volumes.into_iter().zip(&backup.volumes).map(|(volume, saved)| {
+            let (number, has, needs) = (volume.number, volume.size_sectors * 512, saved.bytes);
+            ensure!(
+                has >= needs,
+                "{name}/{number} has {has} bytes, but the backup needs {needs}; grow it first, with `shimai volume grow` or `shimai resize`"
+            );
+            volume.nbd.into_iter().next().context("it is not exported")
+        });
+        let (uris, mut warnings) = (uris.collect::<Result<_>>()?, Vec::new());
+        if !self.has_old_daemon {
+            let check = api::Request::PrepareRestore(build!(PrepareRestore {
+                resource: name.into(),
+                force: common.added.force
+            }));
+            if let Reply::Change(change) = storage::call(&common.socket(), &check, common.deadline(false), &mut drop)? {
+                warnings.extend(change.lines().map(str::to_owned));
             }
+        } else if let Some(number) = open {
+            bail!("{name}/{number} is in use; unmount it and disconnect its clients");
         }
-        let end = label.bytes.min((table + 1) * TABLE_CLUSTERS * CLUSTER_BYTES);
-        write_zeroes(pipeline, std::mem::replace(&mut done, end), end)?;
-        pipeline.drain(0)?;
+        Ok((uris, warnings))
     }
-    pipeline.submit(|client, cookie, out| client.flush(cookie, out));
-    pipeline.drain(0)
-}
 
-/// Zeroes a range that no image has data for, then waits until there is room for the next write.
-fn write_zeroes(pipeline: &mut Pipeline<'_>, from: u64, to: u64) -> Result<()> {
-    if from < to {
-        pipeline.submit(|client, cookie, out| client.zeroes(cookie, from, (to - from) as u32, true, false, out));
+    /// Overwrites the volumes, and returns the name of the snapshot that has the replaced data.
+    pub(in crate::cli) fn write(&self, backup: &mut OpenBackup, takes_snapshot: bool) -> Result<Option<String>> {
+        let (name, daemon, printer) = (self.name, daemon(self.common), Printer::new("restore"));
+        // The last check may be hours old.
+        let (uris, report) = (self.exports(backup)?.0, |output| printer.print(output));
+        let id = if self.has_old_daemon { None } else { daemon.step(name, &Step::Begin(backup.summary.clone()))?.id };
+        let (mut snapshot, mut open) = (None, None);
+        for (uri, volume) in uris.iter().zip(&mut backup.volumes) {
+            open.take().into_iter().for_each(Target::close);
+            let target = if self.has_old_daemon {
+                Target::open(&uri.parse()?, &report)
+            } else {
+                Target::open_exclusively(uri, id, &report)
+            };
+            // The connection has ended those of other clients, so the snapshot has their last writes.
+            if let Some(id) = id.filter(|_| target.is_ok()) {
+                let saved = daemon.step(name, &Step::Save { id, takes_snapshot });
+                snapshot = saved
+                    .context("nothing was restored; to restore without keeping the replaced data, add --no-snapshot")?
+                    .snapshot;
+            }
+            let written = target.and_then(|target| open.insert(target).write_backup(volume));
+            written.map_err(|error| self.failure(error, volume.number, id, snapshot.as_deref()))?;
+        }
+        // The daemon would undo a restore without a connection.
+        if !self.has_old_daemon {
+            let finished = daemon.step(name, &Step::Finish { id, backup: backup.summary.clone() });
+            finished.with_context(|| format!("the end of the restore was not confirmed; see `shimai why {name}`"))?;
+        }
+        open.into_iter().for_each(Target::close);
+        self.report_to_timeline("done", &backup.to_string());
+        Ok(snapshot)
     }
-    pipeline.show_progress(to);
-    pipeline.drain(WRITES_IN_FLIGHT_MAX)
+
+    /// Adds to the error of a write what becomes of the volume.
+    fn failure(&self, error: anyhow::Error, volume: u16, id: Option<u64>, snapshot: Option<&str>) -> anyhow::Error {
+        let name = self.name;
+        if id.is_none() {
+            self.report_to_timeline("failed", &format!("volume {volume}: {error:#}"));
+        }
+        error.context(match (id, snapshot) {
+            (_, Some(snapshot)) => {
+                format!("the restore has failed, and the cluster returns {name} to the snapshot {snapshot}")
+            }
+            (Some(_), None) => format!("the restore has failed, and {name} is not served until you repeat the command"),
+            (None, None) => format!("{name} is only partly restored, so repeat the restore: volume {volume}"),
+        })
+    }
+
+    fn report_to_timeline(&self, outcome: &str, detail: &str) {
+        // The outcome of the restore does not depend on it, and an older daemon refuses the request.
+        let _ = super::send_request(self.common, manager_request([RESTORE_NOTE, self.name, outcome, detail]));
+    }
 }

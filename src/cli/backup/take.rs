@@ -7,15 +7,20 @@ use anyhow::Result;
 
 use super::{Backup, daemon};
 use crate::api::{ErrorKind, ForwardBackup, Reply, Request, build};
-use crate::backup::{Job, Output, take};
+use crate::backup::encryption::read_recipients;
+use crate::backup::{Job, Location, Output, take};
 use crate::cli::arguments::Common;
 use crate::cli::progress::{Progress, ProgressLine};
 use crate::cli::storage;
 use crate::model::state::DiskState;
 
 pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
+    let (resource, snapshot) = options.resource.split_once('@').unzip();
+    let recipients = common.added.encrypt_to.iter().map(|it| read_recipients(it)).collect::<Result<Vec<_>>>()?;
     let job = Job {
-        resource: options.resource.clone(),
+        resource: resource.unwrap_or(&options.resource).to_owned(),
+        snapshot: snapshot.map(str::to_owned),
+        recipients: recipients.concat(),
         directory: options.folder.clone(),
         is_full: options.full,
         if_preferred: options.if_preferred,
@@ -24,7 +29,7 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     let (daemon, printer) = (daemon(common), Printer::new("backup"));
     let has_data =
         daemon.status(&job.resource).is_ok_and(|status| status.volumes.iter().all(|it| it.disk == DiskState::UpToDate));
-    if !has_data && !job.if_preferred && on_primary(common, &job, &printer)? {
+    if !has_data && !job.if_preferred && job.snapshot.is_none() && on_primary(common, &job, &printer)? {
         return Ok(0);
     }
     take(&daemon, &job, &|output| printer.print(output)).map(|()| 0)
@@ -32,11 +37,18 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
 
 /// Has the Primary take the backup. Returns false if the daemon does not forward it.
 fn on_primary(common: &Common, job: &Job, printer: &Printer) -> Result<bool> {
-    let (volume, directory) = (job.resource.clone(), std::path::absolute(&job.directory)?);
+    let (volume, directory) = (job.resource.clone(), Location::parse(&job.directory)?.absolute().to_string());
     // JSON cannot carry another path.
-    let Ok(directory) = directory.into_os_string().into_string() else { return Ok(false) };
-    let request =
-        Request::ForwardBackup(build!(ForwardBackup { volume, directory, full: job.is_full, keep: job.keep }));
+    if directory.contains(char::REPLACEMENT_CHARACTER) {
+        return Ok(false);
+    }
+    let request = Request::ForwardBackup(build!(ForwardBackup {
+        volume,
+        directory,
+        full: job.is_full,
+        keep: job.keep,
+        recipients: job.recipients.clone()
+    }));
     let reply = storage::call(&common.socket(), &request, common.deadline(true), &mut |progress| {
         progress.percent.into_iter().for_each(|percent| printer.print(Output::Percent(percent)));
     });

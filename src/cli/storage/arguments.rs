@@ -28,6 +28,13 @@ pub enum StorageArguments {
     /// List the running and recent changes, or wait for one
     #[command(subcommand)]
     Operation(OperationArguments),
+    /// List the backups at a location; this needs no daemon
+    Backups {
+        /// A directory or `s3://BUCKET/PREFIX`
+        location: std::path::PathBuf,
+        #[command(flatten)]
+        format: Format,
+    },
 }
 
 /// The output format of a list.
@@ -112,8 +119,10 @@ pub enum VolumeArguments {
         /// Name of the volume
         name: String,
         /// The size with its unit, such as 10G
-        #[arg(long, value_parser = parse_size)]
-        size: u64,
+        #[arg(long, value_parser = parse_size, required_unless_present = "from_backup")]
+        size: Option<u64>,
+        #[command(flatten)]
+        backup: super::backups::BackupSource,
         #[command(flatten)]
         new: NewVolumeArguments,
         /// Options of a .res file, such as protocol=A, or tls=no

@@ -1,6 +1,7 @@
 //! The commands `volume`, `snapshot`, `pool`, `schedule` and `operation`. Each becomes one request of the API.
 
 mod arguments;
+mod backups;
 mod export;
 mod flags;
 mod output;
@@ -50,7 +51,15 @@ pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> u8 {
     if let StorageArguments::Volume(VolumeArguments::Export(arguments)) = command {
         return export::perform(common, arguments.clone());
     }
+    if let StorageArguments::Backups { location, format } = command {
+        return backups::list(location, *format);
+    }
     let invocation = request::invocation(command.clone(), common.added.force);
+    if let StorageArguments::Volume(VolumeArguments::Create { backup, .. }) = command
+        && backup.from_backup.is_some()
+    {
+        return backups::create(common, backup, &invocation);
+    }
     match confirm(common, command) {
         Ok(true) => run(common, &invocation),
         Ok(false) if !invocation.format.json => ErrorKind::Invalid.exit_code(),

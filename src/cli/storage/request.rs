@@ -21,14 +21,15 @@ pub(super) fn invocation(command: StorageArguments, force: bool) -> Invocation {
         StorageArguments::Pool(command) => pool(command),
         StorageArguments::Schedule(command) => schedule(command),
         StorageArguments::Operation(command) => operation(command),
+        StorageArguments::Backups { .. } => unreachable!("this command needs no daemon"),
     }
 }
 
 fn volume(command: VolumeArguments, force: bool) -> Invocation {
     use VolumeArguments as V;
     match command {
-        V::Create { name, size, new, options, if_not_exists, flags } => {
-            flags.invoke(new_volume(name, Some(size), None, new, options)).if_not_exists(if_not_exists)
+        V::Create { name, size, new, options, if_not_exists, flags, .. } => {
+            flags.invoke(new_volume(name, size, None, new, options)).if_not_exists(if_not_exists)
         }
         V::Clone { source: (volume, snapshot), name, size, new, options, if_not_exists, flags } => {
             let source = Some(build!(action::SnapshotName { volume, snapshot }));

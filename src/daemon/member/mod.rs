@@ -176,6 +176,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
     spawn(crate::daemon::storage::export_port::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::attachments::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    spawn(crate::daemon::storage::restores::undo::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     spawn(crate::daemon::storage::operations::advance_operations(Arc::downgrade(&manager)));
     spawn(crate::daemon::resources::nbd_ports::share(Arc::downgrade(node), Arc::downgrade(&manager)));

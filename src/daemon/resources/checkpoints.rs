@@ -56,8 +56,8 @@ pub(in crate::daemon) async fn create(
     Ok(running.checkpoints().await?.into_iter().find(|known| known.name == id.to_string()))
 }
 
-/// Sends what distinguishes a running resource from others of the same name.
-pub(in crate::daemon) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
+/// What distinguishes a running resource from others of the same name.
+pub(in crate::daemon) async fn identity(node: &Node, name: &str) -> Result<DataIdentity, RequestError> {
     let (resource, mut identity) = (node.require(name)?.resource(), DataIdentity::default());
     identity.is_multi_copy = Some(resource.is_multi_copy());
     if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) {
@@ -73,8 +73,7 @@ pub(in crate::daemon) async fn send_identity(node: &Node, name: &str, out: &Repl
         identity.generations =
             all.filter(|id| !id.is_none() && !id.is_just_created()).map(GenerationId::masked).collect();
     }
-    out.send(Response::Text(serde_json::to_string(&identity).expect("an identity contains no maps"))).await;
-    Ok(())
+    Ok(identity)
 }
 
 fn lines(CheckpointStatus { name, made, changed_bytes, is_on_peer, images }: &CheckpointStatus) -> String {

@@ -65,6 +65,7 @@ pub(in crate::daemon) fn apply_rules(node: &Node, manager: &Manager, only: Optio
         let operation = volume.and_then(|volume| volume.operation.as_ref());
         registry.set_rules(ExportRules {
             contents_id: volume.and_then(|volume| catalog::contents_id(&state, volume)),
+            restore_id: volume.and_then(|volume| Some(volume.restore.as_ref()?.id)),
             mounted: mounts.protected_volumes(&state, name).into_iter().collect(),
             pending_command: operation.filter(|it| it.kind.replaces_data()).map(|it| it.kind.command()),
             is_reserved: volume.is_some_and(|it| {

@@ -78,7 +78,12 @@ pub(in crate::daemon) async fn perform(
     if let [word, resource] = arguments.as_slice()
         && word == crate::control::identity::COMMAND
     {
-        return crate::daemon::resources::checkpoints::send_identity(node, resource, out).await;
+        return crate::daemon::storage::restores::send_identity(node, resource, out).await;
+    }
+    if let [word, resource, step] = arguments.as_slice()
+        && word == crate::control::backup_record::COMMAND
+    {
+        return crate::daemon::storage::restores::perform(node, resource, step, out).await;
     }
     if let [word, json] = arguments.as_slice()
         && word == crate::control::backup::COMMAND

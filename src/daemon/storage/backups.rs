@@ -72,7 +72,7 @@ pub(in crate::daemon) async fn take(node: &Node, job: &Job, out: &ReplySink) -> 
 async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<String, BackupError> {
     let daemon = Daemon { socket: node.run_dir().join("control.sock"), timeout: REQUEST_TIMEOUT };
     let mut command = Command::new(worker_program());
-    command.arg0(WORKER_NAME).arg(serde_json::to_string(&(daemon, job))?).env_clear();
+    command.arg0(WORKER_NAME).arg(serde_json::to_string(&(daemon, job))?).env_clear().envs(backup::environment());
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let (mut lines, mut summary) = (BufReader::new(child.stdout.take().expect("it is piped")).lines(), Vec::new());
     while let Some(line) = lines.next_line().await? {
@@ -122,7 +122,9 @@ fn run_worker(argument: &OsStr) -> ExitCode {
     let work = || -> anyhow::Result<()> {
         let (daemon, job): (Daemon, Job) = serde_json::from_slice(argument.as_encoded_bytes())?;
         // The backup would create a missing directory, although its file system may only be unmounted.
-        check_writable(&job.directory).map_err(CatalogError::from)?;
+        if let backup::Location::Directory(directory) = backup::Location::parse(&job.directory)? {
+            check_writable(&directory).map_err(CatalogError::from)?;
+        }
         backup::take(&daemon, &job, &|output| send(Line::Output(output)))
     };
     let (line, exit) = match work() {

@@ -73,16 +73,17 @@ pub(in crate::daemon) async fn take_backup(
     request: ForwardBackup,
     out: &ReplySink,
 ) -> Result<Change, CatalogError> {
-    let ForwardBackup { volume, directory, full, keep, .. } = request;
-    if !directory.starts_with('/') || keep == Some(0) {
+    let ForwardBackup { volume, directory, full, keep, recipients, .. } = request;
+    if !directory.starts_with('/') && !directory.starts_with("s3://") || keep == Some(0) {
         return Err(CatalogError::usage("a backup needs an absolute directory, and must keep at least one backup"));
     }
     let job = Job::Backup(backup::Job {
         resource: volume.clone(),
         directory: directory.into(),
         is_full: full,
-        if_preferred: false,
         keep,
+        recipients,
+        ..backup::Job::default()
     });
     let Some(primary) = other_primary(node, &volume, &job) else { return Ok(Change::default()) };
     let mut lines = Vec::new();

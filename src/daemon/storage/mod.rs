@@ -12,6 +12,7 @@ pub(super) mod operations;
 pub(super) mod pools;
 pub(super) mod probe;
 pub(super) mod rebuild;
+pub(super) mod restores;
 pub(super) mod schedules;
 pub(super) mod snapshots;
 mod turns;

@@ -157,6 +157,6 @@ async fn verify(node: &Node, volume: &str) -> Result<String, RequestError> {
 /// Takes a scheduled backup, and returns its summary.
 async fn take_backup(node: &Node, volume: &str, schedule: &Schedule) -> Result<String, RequestError> {
     let directory = PathBuf::from(schedule.directory.clone().unwrap_or_default());
-    let job = Job { resource: volume.to_owned(), directory, is_full: false, if_preferred: false, keep: schedule.keep };
+    let job = Job { resource: volume.to_owned(), directory, keep: schedule.keep, ..Job::default() };
     Ok(super::backups::take(node, &job, &ReplySink::discarding()).await?)
 }

@@ -14,7 +14,7 @@ use super::node::Node;
 use super::probe::CALL_TIMEOUT;
 use crate::api::view::{UserKind, UserView};
 use crate::api::{ErrorKind, Warning, build};
-use crate::cluster::catalog::{self, CatalogError, Edit, MountState, VolumeClient};
+use crate::cluster::catalog::{self, CatalogError, MountState, VolumeClient};
 use crate::daemon::host::member_calls;
 use crate::daemon::resources::clients;
 use crate::engine::ClientIdentity;
@@ -279,22 +279,17 @@ fn clauses(name: &str, users: &[UserView]) -> Vec<String> {
     users.iter().take(NAMED_MAX).map(clause).chain(total).collect()
 }
 
-/// Runs the check of `restore`, which then writes as an NBD client. With `begins`, also gives a volume its new contents id.
+/// Runs the check of `restore`, which then writes as an NBD client.
 pub(in crate::daemon) async fn prepare_restore(
     node: &Arc<Node>,
     name: &str,
     is_forced: bool,
-    begins: bool,
 ) -> Result<Vec<Warning>, CatalogError> {
     let warnings = check(node, name, Action::Restore, is_forced).await?;
     let Some(manager) = node.try_manager() else { return Ok(warnings) };
     let state = manager.consensus().latest();
     let volume = state.catalog().volumes.get(name);
     catalog::check_no_failed_stop(&state, name, &volume.cloned().unwrap_or_default())?;
-    if begins && volume.is_some() {
-        manager.update_catalog(|edit: &mut Edit<'_>| catalog::begin_restore(edit, name)).await?;
-        clients::apply_rules(node, &manager, Some(name));
-    }
     Ok(warnings)
 }
 

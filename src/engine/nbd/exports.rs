@@ -177,7 +177,13 @@ impl Exports<'_> {
                  data and mount it again"
             ));
         }
-        if contents_id.is_some() && contents_id != self.registry.rules().contents_id {
+        let rules = self.registry.rules();
+        if rules.restore_id.is_some() && (contents_id != rules.restore_id || !export.ends_with(EXCLUSIVE)) {
+            return Some(format!(
+                "{name} is not served, because its restore has not finished; run `shimai why {name}`"
+            ));
+        }
+        if contents_id.is_some() && contents_id != rules.restore_id.or(rules.contents_id) {
             return Some(format!(
                 "{name} does not have the contents with this id: it may have been rolled back, restored or created again, so \
                  drop cached data and use the export that `shimai volume show {name}` prints"

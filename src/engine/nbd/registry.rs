@@ -20,6 +20,8 @@ const CHANGES_MAX: usize = 256;
 pub(crate) struct ExportRules {
     /// The id in the export name `RESOURCE/id=ID`.
     pub(crate) contents_id: Option<u64>,
+    /// The id of an unfinished restore. Only `RESOURCE/id=ID/exclusive` with this id can be opened meanwhile.
+    pub(crate) restore_id: Option<u64>,
     /// The numbers of the volumes that are read-only for network clients, because the cluster mounts them.
     pub(crate) mounted: BTreeSet<u16>,
     /// The pending command that replaces or deletes the data. New clients are refused meanwhile.
@@ -169,7 +171,7 @@ impl ClientRegistry {
         self.has_mounted_volume.load(Ordering::Relaxed) && self.state().rules.mounted.contains(&volume)
     }
 
-    pub(super) fn has_exclusive_client(&self) -> bool {
+    pub(crate) fn has_exclusive_client(&self) -> bool {
         self.state().exclusive.is_some()
     }
 

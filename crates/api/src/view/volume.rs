@@ -284,6 +284,8 @@ pub enum VolumeState {
     Growing,
     /// The data is being returned to a snapshot.
     RollingBack,
+    /// A restore has not finished, so clients are refused.
+    Restoring,
     /// A disk or a copy is being replaced.
     Replacing,
     /// A new host is being added or filled.
@@ -313,6 +315,7 @@ impl VolumeState {
             Self::Degraded => "degraded",
             Self::Stopped => "stopped",
             Self::Growing => "growing",
+            Self::Restoring => "restoring",
             Self::RollingBack => "rolling-back",
             Self::Replacing => "replacing",
             Self::AddingCopy => "adding-copy",

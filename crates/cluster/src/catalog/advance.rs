@@ -205,6 +205,7 @@ fn commit_rollback(
         volume.snapshots.insert(saved_as, saved);
     }
     (volume.size, volume.needs_resize) = (operation.size, false);
+    volume.restore = None;
     replace_contents(edit, &mut volume);
     let set = copy_set(edit.state, name).cloned();
     seed_grant(edit, name, &volume, operation, set);

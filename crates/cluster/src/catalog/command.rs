@@ -70,6 +70,9 @@ pub struct NewVolume {
     pub pool: Option<String>,
     /// The nodes for the copies. Empty lets the cluster choose.
     pub nodes: Vec<String>,
+    /// The node that restores a backup into the volume, and therefore needs a copy.
+    #[serde(skip)]
+    pub restoring_node: Option<String>,
     /// The number of copies. `None` means one on each of `nodes`, or two.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copies: Option<usize>,

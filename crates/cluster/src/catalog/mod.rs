@@ -35,6 +35,7 @@ mod node_choice;
 mod placement;
 mod pools;
 mod resources;
+mod restores;
 mod resync_snapshots;
 mod schedule_settings;
 mod schedules;
@@ -86,6 +87,10 @@ pub use node_choice::crowded_zone;
 pub use placement::{check_configuration, check_site_is_allowed};
 pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
 pub use resources::{address_service, check_volumes_are_kept, mount_service, volume_service};
+pub use restores::{
+    adapt_mount_to_backup, await_restore, begin_restore, begin_restore_writes, finish_restore, newer_backup,
+    record_backup, request_restore_snapshot, restore_snapshot, restore_snapshot_obstacle, take_over_restore,
+};
 pub use resync_snapshots::{
     begin_resync_snapshot, due_resync_snapshot, finish_resync, has_resync_snapshot, has_resync_to_finish,
 };
@@ -111,8 +116,6 @@ pub use snapshots::{
 pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_of};
 pub use submission::{Repetition, Submission, Submitted, Target};
 pub use survivor::{SurvivingCopy, SurvivingDisk, Survivor, move_replication_addresses};
-pub use users::{
-    VolumeMounts, active_services, begin_restore, check_no_failed_stop, contents_id, is_running, updated_clients,
-};
+pub use users::{VolumeMounts, active_services, check_no_failed_stop, contents_id, is_running, updated_clients};
 
 pub use crate::state::catalog::*;

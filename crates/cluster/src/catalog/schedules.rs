@@ -110,7 +110,11 @@ pub fn next_job(state: &ClusterState, volume: &str, node: &str, now: Timestamp) 
 }
 
 fn next_run(state: &ClusterState, volume: &str, node: &str, now: Timestamp) -> Option<(Timestamp, ScheduleId)> {
-    let record = state.catalog().volumes.get(volume).filter(|it| it.operation.is_none() && !it.needs_resize)?;
+    let record = state
+        .catalog()
+        .volumes
+        .get(volume)
+        .filter(|it| it.operation.is_none() && it.restore.is_none() && !it.needs_resize)?;
     let (runner, is_primary) = (job_runner(state, volume)?, holder(state, volume) == Some(node));
     let is_verifying =
         || record.all_schedules().any(|(id, it)| id.job == JobKind::Verify && claimed_by(state, it).is_some());
@@ -132,6 +136,7 @@ fn next_run(state: &ClusterState, volume: &str, node: &str, now: Timestamp) -> O
 fn delays_snapshots(state: &ClusterState, volume: &str) -> bool {
     state.catalog().volumes.get(volume).is_some_and(|record| {
         record.operation.is_some()
+            || record.restore.is_some()
             || record.needs_resize
             || job_runner(state, volume).is_none()
             || !record.snapshots.values().all(is_finished)

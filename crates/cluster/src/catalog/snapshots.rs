@@ -67,6 +67,7 @@ pub fn request_snapshot(
     if let Some(command) = busy_with {
         return Err(CatalogError::busy(volume, command));
     }
+    super::restores::check_allows_snapshot(volume, &record, is_scheduled)?;
     check_snapshots_are_finished(volume, &record)?;
     if record.snapshots.len() >= SNAPSHOTS_MAX {
         let message = format!("{volume} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete one");
@@ -168,6 +169,7 @@ pub fn delete_snapshot(edit: &mut Edit<'_>, volume: &str, name: &str) -> Result<
     let Some(snapshot) = edit.catalog.volume(volume)?.snapshots.get(name).cloned() else {
         return Err(CatalogError::no_snapshot(volume, name));
     };
+    super::restores::check_snapshot_is_spare(volume, edit.catalog.volume(volume)?, snapshot.id)?;
     if let Some(reader) = edit.catalog.reader_of(&snapshot) {
         let message =
             format!("the snapshot {volume}@{name} is being copied to {reader}; try again when that has finished");

@@ -56,21 +56,6 @@ pub(super) fn replace_contents(edit: &mut Edit<'_>, volume: &mut Volume) {
     }
 }
 
-/// Records that `restore` is about to overwrite a volume.
-///
-/// # Errors
-/// The volume does not exist, or has an operation.
-pub fn begin_restore(edit: &mut Edit<'_>, name: &str) -> Result<(), CatalogError> {
-    let mut volume = edit.volume(name)?.clone();
-    if let Some(operation) = &volume.operation {
-        return Err(CatalogError::busy(name, operation.kind.command()));
-    }
-    super::attachments::check_not_attached(edit.state, name, |_| true)?;
-    replace_contents(edit, &mut volume);
-    edit.catalog.volumes.insert(name.into(), volume);
-    Ok(())
-}
-
 /// The cluster resources that need a volume and may be running, each after its node. The volume's virtual IP is left out.
 #[must_use]
 pub fn active_services(state: &ClusterState, name: &str) -> Vec<(String, String)> {

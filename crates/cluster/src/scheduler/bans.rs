@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::effective;
+use super::{effective, volume_users};
 use crate::configuration::score::Score;
 use crate::configuration::{Configuration, Location, tree};
 use crate::state::ClusterState;
@@ -17,6 +17,9 @@ pub(crate) fn add_bans(configuration: &mut Configuration, state: &ClusterState) 
     let volumes = &state.catalog().volumes;
     if volumes.is_empty() {
         return;
+    }
+    if volumes.values().any(|volume| volume.restore.is_some()) {
+        ban_users_during_restores(configuration, volumes);
     }
     let roots = tree::roots(&configuration.services);
     for (service, resource) in effective::volumes(configuration) {
@@ -32,6 +35,18 @@ pub(crate) fn add_bans(configuration: &mut Configuration, state: &ClusterState) 
                     Score::NEVER,
                 ));
             }
+        }
+    }
+}
+
+/// A mount that is enabled during a restore waits for its end. Its start would fail, and that failure would move the Primary.
+fn ban_users_during_restores(configuration: &mut Configuration, volumes: &BTreeMap<String, Volume>) {
+    for volume_users::VolumeUse { user, resource, .. } in volume_users::uses(configuration) {
+        if volumes.get(&resource).is_some_and(|volume| volume.restore.is_some()) {
+            let ban = |node: &String| {
+                Location::new(format!("{user}-awaits-the-restore-of-{resource}-on-{node}"), &user, node, Score::NEVER)
+            };
+            configuration.locations.extend(configuration.nodes.iter().map(|node| ban(&node.name)));
         }
     }
 }
@@ -65,5 +80,9 @@ pub(crate) fn differs(before: Option<&Volume>, after: Option<&Volume>) -> bool {
     let [old, new] = [before, after].map(|volume| Some(volume?.attachment.as_ref()?.id));
     let is_in_place =
         |volume: Option<&Volume>| volume.and_then(|it| it.operation.as_ref()).is_some_and(|it| it.is_in_place);
-    old != new || is_in_place(before) != is_in_place(after) || allowed(before) != allowed(after)
+    let [was_restoring, is_restoring] = [before, after].map(|volume| volume.is_some_and(|it| it.restore.is_some()));
+    old != new
+        || was_restoring != is_restoring
+        || is_in_place(before) != is_in_place(after)
+        || allowed(before) != allowed(after)
 }

@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout};
 use crate::cluster::report::health::HealthWarning;
 use crate::daemon::monitoring::node::Node;
 use crate::daemon::monitoring::storage_status;
-use crate::daemon::storage::{export_port, snapshots, volumes};
+use crate::daemon::storage::{export_port, restores, snapshots, volumes};
 use crate::io::clock;
 use crate::watch::storage_text;
 
@@ -21,6 +21,7 @@ const POOL_WAIT_INTERVAL: Duration = Duration::from_secs(10);
 pub(in crate::daemon) async fn warnings(node: &Node, includes_pools: bool) -> Vec<HealthWarning> {
     let mut found: Vec<HealthWarning> = node.names().iter().filter_map(|name| stall(node, name)).collect();
     found.extend(node.certificates.expiries.warnings(node.name(), clock::time_of_day().as_secs()));
+    found.extend(node.names().iter().filter_map(|name| restores::marker::warning(node, name)));
     found.extend(export_port::warning(node));
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return found };
     for name in state.catalog().volumes.keys() {

@@ -87,8 +87,8 @@ async fn to_the_end(
 
 /// Runs the check of `restore`.
 pub(super) async fn prepare_restore(node: &Arc<Node>, check: &PrepareRestore) -> Result<Change, ApiError> {
-    let warnings = users::prepare_restore(node, &check.resource, check.force, check.begins).await.map_err(api_error)?;
-    Ok(build!(Change { changed: check.begins, warnings: warnings.into_iter().map(Into::into).collect() }))
+    let warnings = users::prepare_restore(node, &check.resource, check.force).await.map_err(api_error)?;
+    Ok(build!(Change { warnings: warnings.into_iter().map(Into::into).collect() }))
 }
 
 /// Refuses an unforced `cluster leave` of a node that has the only in-sync copy of a volume, or the only part of a snapshot.

@@ -107,6 +107,7 @@ impl<'a> Run<'a> {
             None => Origin::Blank { size: wanted.size.unwrap_or_default() },
         };
         let mut request = released::new_volume(wanted);
+        request.restoring_node = wanted.awaits_restore.then(|| self.waiter.node.name().to_owned());
         let without_growth = self.choose_file_system(&mut request, origin).await;
         let request = &request;
         let checked = |edit: &Edit<'_>| {
@@ -127,7 +128,10 @@ impl<'a> Run<'a> {
         let pool_on = |node: &str| is_candidate(node).then(|| volume.pool.clone());
         let offers = probe::offers(&self.manager, before, Some(&Needs::of(name, &volume)), pool_on).await;
         let plan = |edit: &mut Edit<'_>| {
-            let volume = checked(edit)?;
+            let mut volume = checked(edit)?;
+            if wanted.awaits_restore {
+                catalog::await_restore(edit, &mut volume);
+            }
             if volume.allows_network_writes {
                 edit.require_safety_level();
             }
@@ -179,7 +183,11 @@ impl<'a> Run<'a> {
     /// Chooses XFS in place of the default if ext4 could not grow while it is mounted. Returns the node where it could not.
     async fn choose_file_system(&self, request: &mut NewVolume, origin: Origin<'_>) -> Option<String> {
         let before = &self.waiter.before;
-        if request.mount.is_none() || request.fs.as_deref() == Some("xfs") || !matches!(origin, Origin::Blank { .. }) {
+        if request.restoring_node.is_some()
+            || request.mount.is_none()
+            || request.fs.as_deref() == Some("xfs")
+            || !matches!(origin, Origin::Blank { .. })
+        {
             return None;
         }
         let support = probe::file_system_support(&self.manager, &self.online_candidates(request)).await;

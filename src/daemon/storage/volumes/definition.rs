@@ -202,6 +202,13 @@ pub(in crate::daemon) fn ignored_options(volume: &Volume) -> impl Iterator<Item 
     })
 }
 
+/// The options that a backup passes on to a new volume, by the names of `volume create`.
+pub(in crate::daemon) fn portable_options(volume: &Volume) -> std::collections::BTreeMap<String, String> {
+    let all = volume.options.iter().filter_map(|(key, value)| Some((find_option(key.split_once('.')?.1).ok()?, value)));
+    let portable = all.filter(|(spec, value)| options::is_portable(spec.name) && check_value(spec, value).is_ok());
+    portable.map(|(spec, value)| (spec.name.to_owned(), value.clone())).collect()
+}
+
 fn find_option(name: &str) -> Result<&'static OptionSpec, CatalogError> {
     SECTIONS.into_iter().find_map(|section| options::find(section, name)).ok_or_else(|| {
         let known = SECTIONS.into_iter().flat_map(options::section).filter(|spec| spec.effect).map(|spec| spec.name);

@@ -102,7 +102,7 @@ fn operation_that_would_take_the_role_is_refused() {
         cluster.edit(|edit, offers| plan_rollback(edit, "data", "old", offers).map(drop)),
         cluster.edit(|edit, offers| plan_add_copy(edit, "data", &replacement, offers).map(drop)),
         cluster.edit(|edit, _| plan_remove_copy(edit, "data", "a")),
-        cluster.edit(|edit, _| begin_restore(edit, "data")),
+        cluster.edit(|edit, _| begin_restore(edit, "data", "alpha", "").map(drop)),
         cluster.edit(|edit, _| plan_move(edit, "data", "b", true)),
         cluster.edit(|edit, _| plan_mount(edit, "data", ("/srv", None), false).map(drop)),
         cluster.attach("b", Some("db")).map(drop),

@@ -68,7 +68,7 @@ fn client_that_arrives_after_the_check_undoes_an_unforced_delete_or_rollback() {
 #[test]
 fn contents_have_no_id_while_a_member_may_be_too_old_to_change_it() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
-    cluster.edit(|edit, _| begin_restore(edit, "data")).unwrap();
+    cluster.edit(|edit, _| begin_restore(edit, "data", "alpha", "").map(drop)).unwrap();
     let volume = cluster.volume("data");
     assert_eq!((volume.contents_id, contents_id(&cluster.state, volume)), (None, None));
 }

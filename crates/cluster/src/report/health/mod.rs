@@ -7,6 +7,7 @@
 
 mod causes;
 mod failover;
+mod restores;
 mod schedules;
 mod snapshots;
 
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use self::causes::Relation;
 pub use self::causes::{Cause, Consequence, causes};
 pub use self::failover::of_failover;
+pub use self::restores::of_restores;
 pub use self::schedules::of_schedules;
 use super::overview::Overview;
 use crate::catalog::{PoolUsage, is_online};

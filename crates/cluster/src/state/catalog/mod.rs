@@ -6,6 +6,7 @@ mod error;
 mod export;
 pub(crate) mod kept_services;
 mod requests;
+mod restore;
 mod schedule;
 pub(crate) mod transaction;
 mod types;
@@ -16,6 +17,7 @@ pub use checksums::CHECKSUM_DISK_OPTION;
 pub use error::{CatalogError, check_name};
 pub use export::{EXPORT_PORT, VolumeExport};
 pub use requests::{Goal, RequestKey, RequestRecord};
+pub use restore::{NewestBackup, Restore, RestoreStage};
 pub use schedule::{JobKind, Schedule, ScheduleId, SnapshotGroup, SnapshotSeries};
 pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, SAFETY_LEVEL, can_apply};
 pub use types::{

@@ -188,6 +188,12 @@ pub struct Volume {
     pub needs_resize: bool,
     /// The operation in progress.
     pub operation: Option<Operation>,
+    /// The restore that has begun and not finished.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore: Option<super::Restore>,
+    /// The newest backup that the cluster knows of.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub newest_backup: Option<super::NewestBackup>,
     /// Why the last operation or snapshot was undone.
     pub failure: Option<Failure>,
     /// The snapshots by name.

@@ -1,0 +1,232 @@
+//! The decisions about restoring a backup over a volume.
+//!
+//! ```text
+//!   Saving ─▶ Writing ─▶ finished
+//!     │          └─ the writer is gone ─▶ Undoing ─▶ the old data
+//!     └─▶ the old data                └─▶ Incomplete, without a snapshot ─▶ another restore, or a rollback
+//! ```
+//!
+//! Invariant: the record exists from before the first write until the volume has all of the backup or all of a snapshot.
+
+use super::attachments::check_not_attached;
+use super::create::{check_room, is_finished};
+use super::resync_snapshots::check_snapshots_are_finished;
+use super::users::replace_contents;
+use super::{
+    Catalog, CatalogError, Edit, NewestBackup, NodeOffers, Restore, RestoreStage, SNAPSHOTS_MAX, Volume,
+    cancel_scheduled_snapshot, delete_snapshot, holder, mount_service, request_snapshot, resources,
+};
+use crate::configuration::option_value::quoted;
+use crate::configuration::{ServiceKind, tree};
+use crate::state::timeline::StorageKind;
+use shimai_model::error_kind::ErrorKind;
+use shimai_model::ids::CheckpointId;
+
+const SNAPSHOT_PREFIX: &str = "before-restore-";
+/// A recorded backup that is further in the future was dated by a wrong clock.
+const AHEAD_SECONDS_MAX: u64 = 600;
+
+/// Records a backup of the volume with this id, unless the cluster knows one with newer data.
+pub fn record_backup(edit: &mut Edit<'_>, volume_id: u64, checkpoint: u64, node: &str, location: &str) {
+    let credible = edit.now.0 + AHEAD_SECONDS_MAX;
+    let is_newer = |it: &NewestBackup| it.checkpoint > checkpoint && CheckpointId(it.checkpoint).made() <= credible;
+    let volume = edit.catalog.volumes.values_mut().find(|volume| volume.id == volume_id);
+    if let Some(volume) = volume.filter(|volume| !volume.newest_backup.as_ref().is_some_and(is_newer)) {
+        volume.newest_backup = Some(NewestBackup { checkpoint, node: node.into(), location: location.into() });
+        edit.require_safety_level();
+    }
+}
+
+/// A backup after `checkpoint` of the volume with the id `source`, or of `target` if the cluster has no such volume.
+#[must_use]
+pub fn newer_backup<'a>(
+    catalog: &'a Catalog,
+    source: Option<u64>,
+    target: &str,
+    checkpoint: u64,
+) -> Option<&'a NewestBackup> {
+    let volume =
+        catalog.volumes.values().find(|volume| Some(volume.id) == source).or_else(|| catalog.volumes.get(target))?;
+    volume.newest_backup.as_ref().filter(|newest| newest.checkpoint > checkpoint)
+}
+
+/// Makes a new volume wait for its backup. It gets its mount afterwards, so that no node formats it.
+pub fn await_restore(edit: &mut Edit<'_>, volume: &mut Volume) {
+    edit.require_safety_level();
+    (volume.mount, volume.restore) =
+        (None, Some(Restore { id: edit.random(), is_new_volume: true, ..Restore::default() }));
+}
+
+/// Why a volume has no room for a snapshot of the data that a restore replaces.
+#[must_use]
+pub fn restore_snapshot_obstacle(catalog: &Catalog, volume: &Volume, offers: &NodeOffers) -> Option<String> {
+    if volume.snapshots.len() >= SNAPSHOTS_MAX {
+        return Some(format!("the volume has {SNAPSHOTS_MAX} snapshots, which is the limit"));
+    }
+    // The restore replaces every block, so a thin snapshot may come to take the whole size too.
+    let mut offers = offers.clone();
+    offers.values_mut().for_each(|offer| offer.usage.is_thin = false);
+    volume.copies.iter().filter(|(node, _)| offers.contains_key(*node)).find_map(|(node, copy)| {
+        let pool = copy.disk.pool.as_ref().unwrap_or(&volume.pool);
+        Some(check_room(catalog, &offers, (pool, node), volume.size).err()?.message)
+    })
+}
+
+/// The name of the finished snapshot with the data from before a volume's unfinished restore.
+#[must_use]
+pub fn restore_snapshot(volume: &Volume) -> Option<&String> {
+    let id = volume.restore.as_ref()?.snapshot?;
+    volume.snapshots.iter().find(|(_, it)| it.id == id && is_finished(it) && !it.is_lost()).map(|(name, _)| name)
+}
+
+/// Records that `node` is about to overwrite a volume, and returns the id of the restore. `None` below the level for the record.
+///
+/// # Errors
+/// The volume does not exist, is busy or attached, or has another Primary.
+pub fn begin_restore(edit: &mut Edit<'_>, name: &str, node: &str, backup: &str) -> Result<Option<u64>, CatalogError> {
+    if let Some(operation) = &edit.volume(name)?.operation {
+        return Err(CatalogError::busy(name, operation.kind.command()));
+    }
+    check_not_attached(edit.state, name, |_| true)?;
+    if !edit.has_safety_level() {
+        return Ok(None);
+    }
+    if holder(edit.state, name) != Some(node) {
+        return Err(superseded(name));
+    }
+    cancel_scheduled_snapshot(edit, name);
+    let (id, volume) = (edit.random(), edit.volume(name)?);
+    check_snapshots_are_finished(name, volume)?;
+    let earlier = volume.restore.take().filter(|it| it.stage != RestoreStage::Saving);
+    let stage = if earlier.is_some() { RestoreStage::Writing } else { RestoreStage::Saving };
+    volume.restore =
+        Some(Restore { id, stage, node: node.into(), backup: backup.into(), ..earlier.unwrap_or_default() });
+    Ok(Some(id))
+}
+
+/// Requests the snapshot of the data, and returns its name and its id. `None` if an earlier attempt has changed the data.
+///
+/// # Errors
+/// The restore has ended, or the snapshot is refused.
+pub fn request_restore_snapshot(
+    edit: &mut Edit<'_>,
+    name: &str,
+    id: u64,
+) -> Result<Option<(String, u64)>, CatalogError> {
+    if current(edit, name, id)?.stage != RestoreStage::Saving {
+        return Ok(None);
+    }
+    let volume = edit.volume(name)?;
+    let last = volume.snapshots.keys().filter_map(|it| it.strip_prefix(SNAPSHOT_PREFIX)?.parse::<u32>().ok()).max();
+    // The record refuses every other snapshot.
+    let (snapshot, record) = (format!("{SNAPSHOT_PREFIX}{}", u64::from(last.unwrap_or(0)) + 1), volume.restore.take());
+    let snapshot_id = request_snapshot(edit, name, &snapshot, false)?;
+    edit.volume(name)?.restore = record.map(|record| Restore { snapshot: Some(snapshot_id), ..record });
+    Ok(Some((snapshot, snapshot_id)))
+}
+
+/// Records that the writes of a restore begin.
+///
+/// # Errors
+/// The restore has ended.
+pub fn begin_restore_writes(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<(), CatalogError> {
+    current(edit, name, id)?.stage = RestoreStage::Writing;
+    Ok(())
+}
+
+/// Ends a restore, or its undo, whose writes are all durable.
+///
+/// # Errors
+/// Another writer has taken over, or the Primary has changed.
+pub fn finish_restore(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<(), CatalogError> {
+    let (record, mut volume) = (current(edit, name, id)?.clone(), edit.volume(name)?.clone());
+    if record.stage == RestoreStage::Undoing {
+        edit.event(StorageKind::RolledBack, name, &record.node, restore_snapshot(&volume).map_or("", String::as_str));
+    } else {
+        replace_contents(edit, &mut volume);
+    }
+    edit.catalog.volumes.insert(name.into(), Volume { restore: None, ..volume });
+    Ok(())
+}
+
+/// Takes a restore from its writer `id`, which is gone. Returns the id and the snapshot with which the Primary `node` undoes it.
+pub fn take_over_restore(
+    edit: &mut Edit<'_>,
+    name: &str,
+    id: u64,
+    node: &str,
+    may_undo: bool,
+) -> Option<(u64, String)> {
+    let (new_id, is_primary) = (edit.random(), holder(edit.state, name) == Some(node));
+    let volume = edit.catalog.volumes.get_mut(name)?;
+    let snapshot =
+        restore_snapshot(volume).filter(|it| may_undo && volume.snapshots[*it].parts.contains_key(node)).cloned();
+    let record = volume.restore.take_if(|it| it.id == id && is_primary)?;
+    if record.stage == RestoreStage::Saving {
+        let unneeded = volume.snapshots.iter().find(|(_, it)| Some(it.id) == record.snapshot)?.0.clone();
+        return delete_snapshot(edit, name, &unneeded).ok().and(None);
+    }
+    let stage = if snapshot.is_some() { RestoreStage::Undoing } else { RestoreStage::Incomplete };
+    volume.restore = Some(Restore { id: new_id, stage, node: node.into(), ..record.clone() });
+    if record.stage == RestoreStage::Writing {
+        edit.event(StorageKind::RestoreFailed, name, &record.node, "it was interrupted");
+    }
+    Some((new_id, snapshot?))
+}
+
+/// Adapts a volume's mount to the file system of a backup, which another volume may have too. `fs` is its type, if that is known.
+///
+/// # Errors
+/// The volume does not exist, or its mount resource cannot be changed.
+pub fn adapt_mount_to_backup(edit: &mut Edit<'_>, name: &str, fs: Option<&str>) -> Result<(), CatalogError> {
+    let (configuration, id, volume) = (edit.configuration(), mount_service(name), edit.volume(name)?);
+    let is_own = resources::own_services(&configuration, name, volume).contains(&id);
+    let service = tree::find(&configuration.services, &id).filter(|_| is_own).map(|service| &service.kind);
+    let (Some(mount), Some(ServiceKind::Primitive(service))) = (&mut volume.mount, service) else { return Ok(()) };
+    let fs = fs.filter(|fs| ["ext4", "xfs"].contains(fs)).unwrap_or(&mount.fs).to_owned();
+    // XFS refuses to mount a second file system with the same UUID.
+    let (old, needed) =
+        (service.parameters.get("options").map_or("", String::as_str), (fs == "xfs").then_some("nouuid"));
+    let options = old.split(',').filter(|it| !["", "nouuid"].contains(it)).chain(needed).collect::<Vec<_>>().join(",");
+    if fs == mount.fs && options == old {
+        return Ok(());
+    }
+    let command = format!("resource update {id} fstype={fs} options={}", quoted(&options));
+    (mount.fs, mount.options) = (fs, Some(options).filter(|it| !it.is_empty()));
+    edit.configure(&command, &command)
+}
+
+/// Refuses a snapshot of half-restored data. An operator may take one of an incomplete volume, to clone what is left.
+pub(super) fn check_allows_snapshot(name: &str, volume: &Volume, is_scheduled: bool) -> Result<(), CatalogError> {
+    match &volume.restore {
+        Some(it) if is_scheduled || it.stage != RestoreStage::Incomplete => Err(CatalogError::busy(name, "restore")),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses to delete the snapshot that would undo a running restore.
+pub(super) fn check_snapshot_is_spare(name: &str, volume: &Volume, snapshot: u64) -> Result<(), CatalogError> {
+    match &volume.restore {
+        Some(it) if it.snapshot == Some(snapshot) && it.stage != RestoreStage::Incomplete => {
+            Err(CatalogError::busy(name, "restore"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The record of the restore `id`, while its node is still the Primary.
+fn current<'e>(edit: &'e mut Edit<'_>, name: &str, id: u64) -> Result<&'e mut Restore, CatalogError> {
+    let primary = holder(edit.state, name);
+    edit.volume(name)?
+        .restore
+        .as_mut()
+        .filter(|it| it.id == id && primary == Some(it.node.as_str()))
+        .ok_or_else(|| superseded(name))
+}
+
+fn superseded(name: &str) -> CatalogError {
+    CatalogError::of(
+        ErrorKind::Conflict,
+        format!("the restore of {name} has ended, because its connection was lost or the Primary has changed"),
+    )
+}

@@ -1,0 +1,51 @@
+//! The records of a volume's unfinished restore and of its newest backup.
+
+use serde::{Deserialize, Serialize};
+
+/// A restore that has begun. While a volume has this record, only the restore can open it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Restore {
+    /// The random id in the export name of the only allowed writer. Each new writer gets another.
+    pub id: u64,
+    /// How far the restore has come.
+    pub stage: RestoreStage,
+    /// The node of the last writer.
+    pub node: String,
+    /// The location of the backup. Empty until the first attempt on a new volume.
+    pub backup: String,
+    /// The id of the snapshot that has the replaced data.
+    pub snapshot: Option<u64>,
+    /// Whether the volume was created for the backup, and has had no other data.
+    pub is_new_volume: bool,
+}
+
+/// How far a [`Restore`] has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum RestoreStage {
+    /// The data is unchanged, and its snapshot is being taken.
+    Saving,
+    /// The backup is being written.
+    Writing,
+    /// The Primary is writing the snapshot back.
+    Undoing,
+    /// The volume has a part of the backup, and waits for an operator.
+    #[default]
+    Incomplete,
+}
+
+/// The backup with the newest data of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NewestBackup {
+    /// The id of its checkpoint, which begins with its date.
+    pub checkpoint: u64,
+    /// The node that wrote it.
+    pub node: String,
+    /// Its path on that node, or its URL.
+    pub location: String,
+}

@@ -1,0 +1,84 @@
+//! Lists the backups at a location from their headers. It needs no daemon and no secret key.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use serde::Serialize;
+
+use super::Location;
+use super::directory::BackupDirectory;
+use super::store::{backup_number, volume_number};
+use crate::control::identity::Description;
+use crate::model::ids::CheckpointId;
+
+/// One backup, as `shimai backups --json` prints it.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) struct Entry {
+    pub(crate) location: String,
+    /// When the data was captured, in Unix seconds.
+    pub(crate) at: Option<u64>,
+    pub(crate) is_full: bool,
+    pub(crate) is_encrypted: bool,
+    /// The size of its volumes, and that of its own files.
+    pub(crate) size: u64,
+    pub(crate) stored: u64,
+    pub(crate) cluster: Option<String>,
+    pub(crate) volume_id: Option<String>,
+    pub(crate) description: Option<Description>,
+    /// Why it cannot be restored.
+    pub(crate) problem: Option<String>,
+}
+
+/// Lists one backup, those of one resource, or those of all resources at a location.
+pub(crate) fn list(location: &Path) -> Result<Vec<Entry>> {
+    let top = BackupDirectory::open(Location::parse(location)?.absolute())?;
+    let names = BTreeSet::from_iter(top.store.list("").with_context(|| top.location.clone())?);
+    if names.iter().any(|name| volume_number(name).is_some())
+        && let Some((parent, name)) = top.location.split_last()
+        && let Some(number) = backup_number(name)
+    {
+        return Ok(vec![entry(&BackupDirectory::open(parent)?, number)]);
+    }
+    let mut entries = entries_of(&top)?;
+    if entries.is_empty() {
+        for location in names.iter().filter(|name| *name != "lost+found").map(|name| top.location.join(name)) {
+            if !matches!(&location, Location::Directory(path) if !path.is_dir()) {
+                let found = entries_of(&BackupDirectory::open(location.clone())?);
+                entries.extend(found.unwrap_or_else(|error| vec![unreadable(&location, &error)]));
+            }
+        }
+    }
+    Ok(entries)
+}
+
+fn entries_of(directory: &BackupDirectory) -> Result<Vec<Entry>> {
+    Ok(directory.numbers()?.into_iter().map(|number| entry(directory, number)).collect())
+}
+
+fn unreadable(location: &Location, error: &anyhow::Error) -> Entry {
+    Entry { location: location.to_string(), problem: Some(format!("{error:#}")), ..Entry::default() }
+}
+
+fn entry(directory: &BackupDirectory, number: u32) -> Entry {
+    let location = directory.backup_dir(number);
+    let chains = match directory.chains(number) {
+        Ok(chains) => chains,
+        Err(error) => return unreadable(&location, &error),
+    };
+    let header = chains[0].header.clone();
+    let origin = header.origin.unwrap_or_default();
+    Entry {
+        location: location.to_string(),
+        at: Some(CheckpointId(header.label.checkpoint).made()),
+        is_full: header.label.parent.is_none(),
+        is_encrypted: header.encryption.is_some(),
+        size: chains.iter().map(|it| it.header.label.bytes).fold(0, u64::saturating_add),
+        stored: chains.iter().map(|it| it.header.file_bytes).fold(0, u64::saturating_add),
+        cluster: Some(String::from_utf8_lossy(&origin.cluster).into_owned()).filter(|name| !name.is_empty()),
+        volume_id: origin.volume_id.map(|id| format!("{id:016x}")),
+        description: header.description,
+        problem: None,
+    }
+}

@@ -1,0 +1,229 @@
+//! Finds the backup that a location means, and writes it to an export. Each cluster comes from the newest image that has it.
+//!
+//! Invariant: a write succeeds only if the checksums match for the very bytes that it has sent.
+
+use std::fmt;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+
+use super::directory::{BackupDirectory, Image};
+use super::encryption::Identities;
+use super::inventory::check_latest_is_unambiguous;
+use super::pipeline::Pipeline;
+use super::qcow2::{CLUSTER_BYTES, TABLE_CLUSTERS};
+use super::{Location, Output};
+use crate::client::nbd::{Connection, ExportAddress};
+use crate::control::backup_record::BackupSummary;
+use crate::control::identity::Description;
+use crate::io::date::date;
+use crate::model::ids::CheckpointId;
+use crate::nbd::terms::EXCLUSIVE;
+
+/// Adjacent clusters are sent in writes of this size.
+const WRITE_BYTES: usize = 512 << 10;
+const WRITES_IN_FLIGHT_MAX: u64 = 8;
+const ZEROES_BYTES_MAX: u64 = 128 << 20;
+
+/// A backup with all the images of its chains open.
+pub(crate) struct OpenBackup {
+    directory: BackupDirectory,
+    pub(crate) summary: BackupSummary,
+    /// Releases before 0.3.0 wrote none.
+    pub(crate) description: Description,
+    pub(crate) volumes: Vec<BackedUpVolume>,
+}
+
+/// One volume of a backup.
+pub(crate) struct BackedUpVolume {
+    pub(crate) number: u16,
+    pub(crate) bytes: u64,
+    /// The newest comes first.
+    images: Vec<Image>,
+}
+
+impl OpenBackup {
+    /// Opens the latest backup in `location/resource` or in `location`, or else the backup that `location` is.
+    pub(crate) fn find(location: &Path, resource: &str, identity: Option<&Path>) -> Result<Self> {
+        let identities = Identities::read(identity)?;
+        let location = match Location::parse(location)? {
+            Location::Directory(path) => {
+                Location::Directory(path.canonicalize().with_context(|| path.display().to_string())?)
+            }
+            url @ Location::S3 { .. } => url,
+        };
+        let (mut directory, number, is_latest) = locate(&location, resource)?;
+        directory.identities = identities;
+        // If the limit stays too low, opening a file reports the error.
+        let _ = crate::io::descriptor_limit::raise();
+        let (chains, mut volumes) = (directory.chains(number)?, Vec::new());
+        for chain in &chains {
+            let images =
+                (chain.start..=number).rev().map(|it| directory.image(it, chain.volume)).collect::<Result<_>>()?;
+            volumes.push(BackedUpVolume { number: chain.volume, bytes: chain.header.label.bytes, images });
+        }
+        let header = chains[0].header.clone();
+        let description = header.description.unwrap_or_default();
+        let summary = BackupSummary {
+            location: directory.backup_dir(number).to_string(),
+            checkpoint: header.label.checkpoint,
+            volume_id: header.origin.and_then(|origin| origin.volume_id),
+            fs: description.fs.clone(),
+            is_latest,
+        };
+        Ok(Self { directory, summary, description, volumes })
+    }
+
+    /// Fails if this was chosen as the latest backup among those of two volumes.
+    pub(crate) fn check_is_unambiguous(&self) -> Result<()> {
+        if !self.summary.is_latest {
+            return Ok(());
+        }
+        // The backups of the other volume may have another key, so this reads the headers without one.
+        check_latest_is_unambiguous(&BackupDirectory::open(self.directory.location.clone())?)
+    }
+
+    /// Reads all images, and fails if one is damaged.
+    pub(crate) fn verify(&mut self) -> Result<()> {
+        let mut images = self.volumes.iter_mut().flat_map(|volume| &mut volume.images);
+        images.try_for_each(|(place, reader)| {
+            reader.verify().with_context(|| format!("nothing was restored: {}", *place))
+        })
+    }
+}
+
+impl fmt::Display for OpenBackup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {}", self.summary.location, date(CheckpointId(self.summary.checkpoint).made()))
+    }
+}
+
+/// The directory and the number of a backup, and whether it was chosen as the latest.
+fn locate(location: &Location, resource: &str) -> Result<(BackupDirectory, u32, bool)> {
+    let inner = Some(location.join(resource)).filter(|it| !matches!(it, Location::Directory(path) if !path.is_dir()));
+    for candidate in inner.into_iter().chain([location.clone()]) {
+        let directory = BackupDirectory::open(candidate)?;
+        if let Some(last) = directory.numbers()?.pop() {
+            return Ok((directory, last, true));
+        }
+    }
+    let named = location.split_last().and_then(|(parent, name)| Some((parent, name.parse().ok()?)));
+    let (parent, number) = named.with_context(|| {
+        format!(
+            "{} has no backup of {}; give the DIRECTORY of `backup`, DIRECTORY/RESOURCE or DIRECTORY/RESOURCE/NUMBER",
+            *location, resource
+        )
+    })?;
+    Ok((BackupDirectory::open(parent)?, number, false))
+}
+
+/// The export that a restore overwrites.
+pub(crate) struct Target<'a> {
+    pipeline: Pipeline<'a>,
+    /// Adjacent data that has not been sent yet, and its offset.
+    pending: Vec<u8>,
+    pending_at: u64,
+}
+
+impl<'a> Target<'a> {
+    pub(crate) fn open(address: &ExportAddress, report: &'a dyn Fn(Output)) -> Result<Self> {
+        Ok(Self { pipeline: Pipeline::new(Connection::open(address)?, report), pending: Vec::new(), pending_at: 0 })
+    }
+
+    /// Opens the export at `uri` as its only client. `restore` is the id of the cluster's record, if there is one.
+    pub(crate) fn open_exclusively(uri: &str, restore: Option<u64>, report: &'a dyn Fn(Output)) -> Result<Self> {
+        let mut address: ExportAddress = uri.parse()?;
+        address.export.extend(restore.map(|id| format!("/id={id:016x}")));
+        address.export += EXCLUSIVE;
+        Self::open(&address, report)
+    }
+
+    /// Writes a volume of a backup, and makes it durable.
+    pub(crate) fn write_backup(&mut self, volume: &mut BackedUpVolume) -> Result<()> {
+        let size = volume.bytes;
+        // The volume may have been larger when an older image of the chain was taken.
+        for table in 0..volume.images.iter().map(|(_, it)| it.label.tables()).max().unwrap_or(0) {
+            // For each cluster that an image has decided: whether it was written, as opposed to being zero.
+            let mut has_data: Vec<Option<bool>> = vec![None; TABLE_CLUSTERS as usize];
+            for (place, reader) in &mut volume.images {
+                let scanned = reader.scan(table, &mut |number, mut data| {
+                    let (at, decided) = (number * CLUSTER_BYTES, &mut has_data[(number % TABLE_CLUSTERS) as usize]);
+                    if at >= size || decided.is_some() || !*decided.insert(!data.is_empty()) {
+                        return Ok(());
+                    }
+                    data.resize(CLUSTER_BYTES.min(size - at) as usize, 0);
+                    self.write(at, &data)
+                });
+                scanned.map_err(|error| if error.is::<io::Error>() { error.context(place.clone()) } else { error })?;
+            }
+            let mut at = table * TABLE_CLUSTERS * CLUSTER_BYTES;
+            for run in has_data.chunk_by(|one, next| one == next) {
+                let end = at + run.len() as u64 * CLUSTER_BYTES;
+                if run[0] != Some(true) {
+                    self.write_zeroes(at..end.min(size))?;
+                }
+                at = end;
+            }
+        }
+        volume.images.iter().try_for_each(|(place, reader)| reader.end_scan().with_context(|| place.clone()))?;
+        self.flush()
+    }
+
+    /// Writes the contents of the export at `uri`, and makes them durable.
+    pub(crate) fn write_export(&mut self, uri: &str) -> Result<()> {
+        let mut source = Pipeline::new(Connection::open_with_context(&uri.parse()?, "base:allocation")?, &drop);
+        let (size, mut done) = (source.connection.bytes, 0);
+        ensure!(size <= self.pipeline.connection.bytes, "the volume is smaller than its snapshot");
+        source.read_extents(false, &mut |at, data| {
+            self.write_zeroes(std::mem::replace(&mut done, at + data.len() as u64)..at)?;
+            self.write(at, data)
+        })?;
+        self.write_zeroes(done..size)?;
+        self.flush()
+    }
+
+    fn write(&mut self, at: u64, data: &[u8]) -> Result<()> {
+        if self.pending_at + self.pending.len() as u64 != at || self.pending.len() >= WRITE_BYTES {
+            self.send_pending()?;
+            self.pending_at = at;
+        }
+        self.pending.extend_from_slice(data);
+        Ok(())
+    }
+
+    fn send_pending(&mut self) -> Result<()> {
+        if !self.pending.is_empty() {
+            self.pipeline
+                .submit(|client, cookie, out| client.write(cookie, self.pending_at, &self.pending, false, out));
+            self.pending.clear();
+        }
+        self.pipeline.show_progress(self.pending_at);
+        self.pipeline.drain(WRITES_IN_FLIGHT_MAX)
+    }
+
+    fn write_zeroes(&mut self, range: Range<u64>) -> Result<()> {
+        for at in range.clone().step_by(ZEROES_BYTES_MAX as usize) {
+            let bytes = ZEROES_BYTES_MAX.min(range.end - at) as u32;
+            self.pipeline.submit(|client, cookie, out| client.zeroes(cookie, at, bytes, true, false, out));
+            self.pipeline.show_progress(at);
+            self.pipeline.drain(WRITES_IN_FLIGHT_MAX)?;
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        self.send_pending()?;
+        self.pipeline.drain(0)?;
+        self.pipeline.submit(|client, cookie, out| client.flush(cookie, out));
+        self.pipeline.drain(0)
+    }
+
+    /// Disconnects, and waits until the server has closed the connection, so that the next client is admitted.
+    pub(crate) fn close(mut self) {
+        self.pipeline.submit(|client, _, out| client.disconnect(out));
+        // A disconnect has no reply.
+        let _ = self.pipeline.drain(0);
+    }
+}

@@ -1,0 +1,162 @@
+//! A blocking HTTP client for one server. It uses no proxy and follows no redirect.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::io;
+use std::path::Path;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use hyper::body::{Body, Frame, SizeHint};
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use url::Url;
+
+use crate::backup::activity;
+use crate::io::task::spawn;
+
+/// A request fails if no data moves for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+const FRAME_BYTES: usize = 64 << 10;
+pub(super) const REPLY_BYTES_MAX: usize = 8 << 20;
+
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+pub(super) struct HttpClient {
+    host: String,
+    port: u16,
+    tls: Option<TlsConnector>,
+    idle: Mutex<Vec<SendRequest<Payload>>>,
+    runtime: Runtime,
+}
+
+impl HttpClient {
+    /// Trusts the certificates in `ca_bundle`, or else those of the system.
+    pub(super) fn new(server: &Url, ca_bundle: Option<&Path>) -> anyhow::Result<Self> {
+        Ok(Self {
+            host: server.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned(),
+            port: server.port_or_known_default().unwrap_or_default(),
+            tls: (server.scheme() == "https").then(|| tls_connector(ca_bundle)).transpose()?,
+            idle: Mutex::default(),
+            runtime: Builder::new_multi_thread().worker_threads(1).enable_all().build()?,
+        })
+    }
+
+    pub(super) fn send(&self, request: Request<Bytes>) -> io::Result<Response<Vec<u8>>> {
+        let progress = Arc::new(Notify::new());
+        let request = request.map(|rest| Payload { rest, progress: Arc::clone(&progress) });
+        let result = self.runtime.block_on(async {
+            let mut exchange = pin!(self.exchange(request, &progress));
+            loop {
+                tokio::select! {
+                    result = &mut exchange => return result,
+                    moved = timeout(IDLE_TIMEOUT, progress.notified()) => moved?,
+                }
+            }
+        });
+        result.inspect_err(|_| self.idle().clear())
+    }
+
+    async fn exchange(&self, request: Request<Payload>, progress: &Notify) -> io::Result<Response<Vec<u8>>> {
+        let mut connection = self.connection().await?;
+        let (head, mut body) = connection.send_request(request).await.map_err(io::Error::other)?.into_parts();
+        let mut bytes = Vec::new();
+        while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
+            bytes.extend_from_slice(&frame.map_err(io::Error::other)?.into_data().unwrap_or_default());
+            if bytes.len() > REPLY_BYTES_MAX {
+                return Err(io::ErrorKind::FileTooLarge.into());
+            }
+            progress.notify_one();
+        }
+        self.idle().push(connection);
+        Ok(Response::from_parts(head, bytes))
+    }
+
+    async fn connection(&self) -> io::Result<SendRequest<Payload>> {
+        let idle = self.idle().pop();
+        if let Some(mut connection) = idle
+            && connection.ready().await.is_ok()
+        {
+            return Ok(connection);
+        }
+        let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect((self.host.as_str(), self.port))).await??;
+        tcp.set_nodelay(true)?;
+        let socket: Box<dyn Socket> = match &self.tls {
+            Some(tls) => {
+                Box::new(tls.connect(ServerName::try_from(self.host.clone()).map_err(io::Error::other)?, tcp).await?)
+            }
+            None => Box::new(tcp),
+        };
+        let (connection, driver) = handshake(TokioIo::new(socket)).await.map_err(io::Error::other)?;
+        // The request gets the error.
+        spawn(async move { drop(driver.await) });
+        Ok(connection)
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<SendRequest<Payload>>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn tls_connector(ca_bundle: Option<&Path>) -> anyhow::Result<TlsConnector> {
+    let certificates: Vec<_> = match ca_bundle {
+        Some(path) => CertificateDer::pem_file_iter(path)
+            .and_then(Iterator::collect)
+            .with_context(|| path.display().to_string())?,
+        None => rustls_native_certs::load_native_certs().certs,
+    };
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(certificates);
+    ensure!(
+        !roots.is_empty(),
+        "there is no CA certificate for the S3 endpoint; install ca-certificates, or set AWS_CA_BUNDLE"
+    );
+    let config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    Ok(Arc::new(config.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth())
+        .into())
+}
+
+/// The body of a request. It leaves in frames, so that a slow link is distinguished from one that hangs.
+struct Payload {
+    rest: Bytes,
+    progress: Arc<Notify>,
+}
+
+impl Body for Payload {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let length = self.rest.len().min(FRAME_BYTES);
+        self.progress.notify_one();
+        // The renewals of the lock are no progress of the backup.
+        if length == FRAME_BYTES {
+            activity::record();
+        }
+        Poll::Ready((length > 0).then(|| Ok(Frame::data(self.rest.split_to(length)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.rest.len() as u64)
+    }
+}

@@ -1,0 +1,170 @@
+//! Keeps backups in a directory. A backup is written as `partial`, and renamed when it is durable.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use nix::fcntl::{Flock, FlockArg, PosixFadviseAdvice, posix_fadvise};
+
+use super::{Input, NewBackup, Store, files_to_delete};
+use crate::backup::{Output, activity};
+
+/// The directory of the backup that is being written or deleted.
+const PARTIAL: &str = "partial";
+/// The writeback starts after this much data, so that the disk works while the volume is read.
+const WRITEBACK_BYTES: u64 = 16 << 20;
+/// The most data that one sync waits for. A long sync would look like a hang.
+const SYNC_BYTES: u64 = 256 << 20;
+
+pub(super) struct FileStore {
+    root: PathBuf,
+    lock: Option<Flock<File>>,
+}
+
+impl FileStore {
+    pub(super) const fn new(root: PathBuf) -> Self {
+        Self { root, lock: None }
+    }
+
+    fn checked_files(&self, directory: &str) -> Result<Vec<String>> {
+        ensure!(!self.root.join(directory).is_symlink(), "it has files that are not part of a backup");
+        files_to_delete(self, directory)
+    }
+
+    fn remove_partial(&self) -> Result<()> {
+        let partial = self.root.join(PARTIAL);
+        if partial.try_exists()? {
+            self.checked_files(PARTIAL)?.iter().try_for_each(|name| fs::remove_file(partial.join(name)))?;
+            fs::remove_dir(&partial)?;
+        }
+        activity::record();
+        Ok(())
+    }
+}
+
+impl Store for FileStore {
+    fn list(&self, directory: &str) -> Result<Vec<String>> {
+        let entries: Vec<_> = fs::read_dir(self.root.join(directory)).and_then(Iterator::collect)?;
+        Ok(entries.iter().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect())
+    }
+
+    fn open(&self, path: &str) -> io::Result<Box<dyn Input>> {
+        Ok(Box::new(File::open(self.root.join(path))?))
+    }
+
+    fn drop_cache(&self, path: &str) {
+        File::open(self.root.join(path)).iter().for_each(evict);
+    }
+
+    fn lock(&mut self, _report: &dyn Fn(Output)) -> Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.root)?;
+        let lock = Flock::lock(open_private(&self.root.join("lock"))?, FlockArg::LockExclusiveNonblock);
+        self.lock =
+            Some(lock.map_err(|(_, errno)| anyhow!("another backup is being written to this directory ({errno})"))?);
+        self.remove_partial().context(PARTIAL)
+    }
+
+    fn write_note(&self, name: &str, text: &str) -> Result<()> {
+        Ok(open_private(&self.root.join(name))?.write_all(text.as_bytes())?)
+    }
+
+    fn begin(&self, directory: &str) -> Result<Box<dyn NewBackup + '_>> {
+        let partial = self.root.join(PARTIAL);
+        DirBuilder::new().mode(0o700).create(&partial).with_context(|| partial.display().to_string())?;
+        Ok(Box::new(PartialBackup { store: self, target: self.root.join(directory), file: None, written: 0 }))
+    }
+
+    fn delete(&self, directory: &str) -> Result<()> {
+        self.checked_files(directory)?;
+        // The next backup removes this name if the deletion is interrupted.
+        fs::rename(self.root.join(directory), self.root.join(PARTIAL))?;
+        File::open(&self.root)?.sync_all()?;
+        self.remove_partial()
+    }
+}
+
+struct PartialBackup<'a> {
+    store: &'a FileStore,
+    target: PathBuf,
+    file: Option<File>,
+    written: u64,
+}
+
+impl Write for PartialBackup<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let file = self.file.as_mut().expect("a file was started");
+        let (before, count) = (self.written, file.write(bytes)?);
+        self.written += count as u64;
+        if before / SYNC_BYTES < self.written / SYNC_BYTES {
+            file.sync_data()?;
+        } else if before / WRITEBACK_BYTES < self.written / WRITEBACK_BYTES {
+            evict(file);
+        }
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl NewBackup for PartialBackup<'_> {
+    fn start_file(&mut self, name: &str, _bytes_max: u64) -> Result<()> {
+        self.file = Some(open_private(&self.store.root.join(PARTIAL).join(name))?);
+        Ok(())
+    }
+
+    fn end_file(&mut self, head: &[u8]) -> Result<()> {
+        let file = self.file.take().expect("a file was started");
+        file.write_all_at(head, 0)?;
+        Ok(file.sync_all()?)
+    }
+
+    fn commit(&mut self) -> Result<()> {
+        let root = &self.store.root;
+        File::open(root.join(PARTIAL))?.sync_all()?;
+        fs::rename(root.join(PARTIAL), &self.target)?;
+        Ok([".", ".."].iter().try_for_each(|dir| File::open(root.join(dir))?.sync_all())?)
+    }
+}
+
+impl Drop for PartialBackup<'_> {
+    fn drop(&mut self) {
+        // NFS would keep an open file under another name.
+        self.file = None;
+        // The next backup tries again.
+        let _ = self.store.remove_partial();
+    }
+}
+
+/// Starts the writeback of a file's dirty pages and drops its clean ones, if the file system takes the advice.
+fn evict(file: &File) {
+    let _ = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+}
+
+/// Opens a file for writing without truncating it or following a link. Only its owner can read a new one.
+fn open_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW).open(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_directory_is_removed_only_if_it_has_nothing_but_images() {
+        let root = tempfile::tempdir().unwrap();
+        let (store, partial) = (FileStore::new(root.path().into()), root.path().join(PARTIAL));
+        fs::create_dir(&partial).unwrap();
+        for name in ["volume-0.qcow2", "volume-1.qcow2.age", "notes"] {
+            fs::write(partial.join(name), "data").unwrap();
+        }
+        assert!(store.remove_partial().is_err());
+        assert_eq!(fs::read_dir(&partial).unwrap().count(), 3);
+        fs::remove_file(partial.join("notes")).unwrap();
+        store.remove_partial().unwrap();
+        assert!(!partial.exists());
+    }
+}

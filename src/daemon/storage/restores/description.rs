@@ -1,0 +1,43 @@
+//! Tells `backup` which volume it reads, and how that is defined.
+
+use crate::cluster::catalog::{self, Volume};
+use crate::cluster::state::ClusterState;
+use crate::control::Response;
+use crate::control::identity::Description;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::resources::checkpoints;
+use crate::daemon::storage::node::Node;
+use crate::daemon::storage::volumes::definition;
+
+/// Sends what distinguishes a running resource from others of the same name, with its description.
+pub(in crate::daemon) async fn send_identity(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
+    let mut identity = checkpoints::identity(node, name).await?;
+    identity.is_being_restored = super::marker::warning(node, name).is_some();
+    if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest())
+        && let Some(volume) = state.catalog().volumes.get(name).filter(|it| Some(it.id) == identity.volume_id)
+    {
+        identity.is_being_restored |= volume.restore.is_some();
+        identity.description = describe(&state, name, volume);
+        let own = volume.snapshots.iter().filter(|(_, it)| it.parts.get(node.name()).is_some_and(|part| part.is_ready));
+        identity.snapshots = own.map(|(name, it)| (name.clone(), (it.at.0 << 32) | (it.id & 0xffff))).collect();
+    }
+    out.send(Response::Text(serde_json::to_string(&identity).expect("an identity has only string keys"))).await;
+    Ok(())
+}
+
+fn describe(state: &ClusterState, name: &str, volume: &Volume) -> Description {
+    let mut options = definition::portable_options(volume);
+    options.extend(volume.rebuild_after_seconds.map(|it| ("rebuild-after".into(), catalog::format_interval(it))));
+    Description {
+        pool: Some(volume.pool.clone()),
+        copies: Some(volume.copies.keys().filter(|node| !catalog::is_asynchronous(state, name, node)).count()),
+        is_multi_copy: volume.is_multi_copy,
+        mount: volume.mount.as_ref().map(|mount| mount.directory.clone()),
+        fs: volume.mount.as_ref().map(|mount| mount.fs.clone()),
+        vip: volume.vip.clone(),
+        options,
+        labels: volume.labels.clone(),
+        ..Description::default()
+    }
+}

@@ -1,0 +1,47 @@
+//! The file that records an unfinished restore of a resource for which the catalog cannot. It has the backup's location.
+
+use std::path::PathBuf;
+use std::{fs, io};
+
+use crate::cluster::report::health::HealthWarning;
+use crate::daemon::host::error::RequestError;
+use crate::daemon::storage::node::Node;
+use crate::io::files;
+use crate::io::task::spawn_blocking;
+use crate::model::text::single_line;
+
+fn path(node: &Node, name: &str) -> PathBuf {
+    node.state_dir().join(format!("{name}.restoring"))
+}
+
+/// Writes the marker durably, or removes it if `backup` is `None`.
+pub(super) async fn set(node: &Node, name: &str, backup: Option<String>) -> Result<(), RequestError> {
+    let path = path(node, name);
+    let action = format!("write {}", path.display());
+    let changed = spawn_blocking(move || match backup {
+        Some(backup) => files::replace(&path, backup.as_bytes()),
+        None if path.exists() => {
+            fs::remove_file(&path).and_then(|()| fs::File::open(path.with_file_name("."))?.sync_all())
+        }
+        None => Ok(()),
+    });
+    changed
+        .await
+        .unwrap_or_else(|error| Err(io::Error::other(error)))
+        .map_err(|source| RequestError::System { action, source })
+}
+
+/// The warning about a resource that has a marker.
+pub(in crate::daemon) fn warning(node: &Node, name: &str) -> Option<HealthWarning> {
+    let (own, path) = (node.name(), path(node, name));
+    let backup = single_line(&fs::read_to_string(&path).ok()?);
+    Some(HealthWarning::new(
+        name,
+        format!("its restore from {backup} on {own} has not finished"),
+        "a restore overwrites this resource in place, so its data may be partly old and partly new",
+        format!(
+            "shimai restore {name} {backup}    (if the data was replaced since, delete {} on {own})",
+            path.display()
+        ),
+    ))
+}

@@ -1,0 +1,142 @@
+//! The daemon's part in `backup` and `restore`, which read and write as NBD clients: it keeps their records.
+//!
+//! Not here: the decisions (`cluster::catalog`).
+
+mod description;
+pub(in crate::daemon) mod marker;
+pub(in crate::daemon) mod undo;
+
+use std::sync::Arc;
+
+pub(in crate::daemon) use self::description::send_identity;
+use crate::cluster::catalog::{self, CatalogError, Edit};
+use crate::control::Response;
+use crate::control::backup_record::{BackupSummary, Step, StepReply};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::membership;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::resources::clients;
+use crate::daemon::storage::node::Node;
+use crate::daemon::storage::{probe, snapshots};
+use crate::io::date::date;
+use crate::manager::Manager;
+use crate::model::ids::CheckpointId;
+
+/// Performs the [`Step`] in `json` for the resource `name`.
+pub(in crate::daemon) async fn perform(
+    node: &Node,
+    name: &str,
+    json: &str,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
+    let mut reply = StepReply { node: node.name().into(), ..StepReply::default() };
+    match serde_json::from_str(json).map_err(|error| CatalogError::usage(error.to_string()))? {
+        Step::Taken(backup) => record_backup(node, &backup).await?,
+        Step::Check(backup) => check(node, name, &backup, &mut reply).await?,
+        Step::Begin(backup) => reply.id = begin(node, name, &backup).await?,
+        Step::Save { id, takes_snapshot } => reply.snapshot = save(node, name, id, takes_snapshot).await?,
+        Step::Finish { id, backup } => finish(node, name, id, &backup).await?,
+    }
+    out.send(Response::Text(serde_json::to_string(&reply).expect("a reply contains no maps"))).await;
+    Ok(())
+}
+
+/// The manager, if its catalog has the volume.
+fn manager_of(node: &Node, name: &str) -> Option<Arc<Manager>> {
+    node.try_manager().filter(|manager| manager.consensus().latest().catalog().volumes.contains_key(name))
+}
+
+/// Whether a restore or its undo is connected to the resource on this node.
+fn has_writer(node: &Node, name: &str) -> bool {
+    clients::registry(node, name).is_some_and(|registry| registry.has_exclusive_client())
+}
+
+async fn record_backup(node: &Node, backup: &BackupSummary) -> Result<(), CatalogError> {
+    let manager = membership::manager(node).await?;
+    manager.current_state().ok_or_else(|| CatalogError::new("this node has no quorum"))?;
+    let (Some(id), true) = (backup.volume_id, manager.supports_safety_level().await) else { return Ok(()) };
+    let record = |edit: &mut Edit<'_>| {
+        catalog::record_backup(edit, id, backup.checkpoint, node.name(), &backup.location);
+        Ok(())
+    };
+    manager.update_catalog(record).await
+}
+
+async fn check(node: &Node, name: &str, backup: &BackupSummary, reply: &mut StepReply) -> Result<(), CatalogError> {
+    let Some(manager) = node.try_manager() else { return Ok(()) };
+    let state = manager.consensus().latest();
+    if let Some(newer) =
+        catalog::newer_backup(state.catalog(), backup.volume_id, name, backup.checkpoint).filter(|_| backup.is_latest)
+    {
+        let [own_date, newer_date] = [backup.checkpoint, newer.checkpoint].map(|id| date(CheckpointId(id).made()));
+        let (own, writer, newer) = (&backup.location, &newer.node, &newer.location);
+        return Err(CatalogError::new(format!(
+            "the latest backup here is of {own_date}, but {writer} wrote a newer one on {newer_date} to {newer}; restore that one, or choose the older one by its path {own}"
+        )));
+    }
+    let Some(volume) = state.catalog().volumes.get(name) else { return Ok(()) };
+    reply.awaits_backup = volume.restore.as_ref().is_some_and(|it| it.is_new_volume);
+    if !manager.supports_safety_level().await {
+        reply.obstacle = Some("not all members are known to run release 0.3.0".into());
+    } else if volume.restore.as_ref().is_none_or(|it| it.stage == catalog::RestoreStage::Saving) {
+        let pool_on = |host: &str| {
+            let copy = volume.copies.get(host).filter(|_| catalog::is_in_sync(&state, name, host))?;
+            Some(copy.disk.pool.as_ref().unwrap_or(&volume.pool).clone())
+        };
+        let mut offers = probe::offers(&manager, &state, None, &pool_on).await;
+        offers.retain(|host, _| pool_on(host).is_some());
+        reply.obstacle = catalog::restore_snapshot_obstacle(state.catalog(), volume, &offers);
+    }
+    Ok(())
+}
+
+async fn begin(node: &Node, name: &str, backup: &BackupSummary) -> Result<Option<u64>, RequestError> {
+    node.require(name)?;
+    if has_writer(node, name) {
+        return Err(CatalogError::new(format!("{name} is being restored; try again when that has finished")).into());
+    }
+    if let Some(manager) = manager_of(node, name) {
+        let can_record = manager.supports_safety_level().await;
+        let begin = |edit: &mut Edit<'_>| {
+            if can_record {
+                edit.require_safety_level();
+            }
+            catalog::begin_restore(edit, name, node.name(), &backup.location)
+        };
+        if let Some(id) = manager.update_catalog(begin).await? {
+            clients::apply_rules(node, &manager, Some(name));
+            return Ok(Some(id));
+        }
+    }
+    marker::set(node, name, Some(backup.location.clone())).await.map(|()| None)
+}
+
+/// Returns the name of the snapshot with the replaced data, which an earlier attempt may have taken.
+async fn save(node: &Node, name: &str, id: u64, takes_snapshot: bool) -> Result<Option<String>, CatalogError> {
+    if takes_snapshot {
+        let request = |edit: &mut Edit<'_>| catalog::request_restore_snapshot(edit, name, id);
+        let requested = membership::manager(node).await?.update_catalog(request).await?;
+        if let Some((snapshot, id)) = requested {
+            snapshots::wait_until_finished(node, (name, &snapshot, id), &ReplySink::discarding()).await?;
+        }
+    }
+    let begin = |edit: &mut Edit<'_>| {
+        catalog::begin_restore_writes(edit, name, id)?;
+        Ok(catalog::restore_snapshot(edit.volume(name)?).cloned())
+    };
+    membership::manager(node).await?.update_catalog(begin).await
+}
+
+async fn finish(node: &Node, name: &str, id: Option<u64>, backup: &BackupSummary) -> Result<(), RequestError> {
+    node.require(name)?;
+    if id.is_some() || manager_of(node, name).is_some() {
+        let manager = membership::manager(node).await?;
+        let finish = |edit: &mut Edit<'_>| {
+            catalog::adapt_mount_to_backup(edit, name, backup.fs.as_deref())?;
+            id.map_or(Ok(()), |id| catalog::finish_restore(edit, name, id))
+        };
+        manager.update_catalog(finish).await?;
+        clients::apply_rules(node, &manager, Some(name));
+    }
+    marker::set(node, name, None).await
+}

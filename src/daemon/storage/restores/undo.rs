@@ -1,0 +1,93 @@
+//! Undoes the restores that have lost their writer. The Primary writes the snapshot back, so that needs no more room.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use anyhow::Context;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::has_writer;
+use crate::backup::restore::Target;
+use crate::cluster::catalog::{self, Edit, RestoreStage};
+use crate::cluster::state::ClusterState;
+use crate::daemon::host::crash_point::crash_point;
+use crate::daemon::host::membership;
+use crate::daemon::resources::clients;
+use crate::daemon::storage::node::Node;
+use crate::daemon::storage::snapshots::update_exports;
+use crate::io::task::{spawn, spawn_blocking};
+use crate::manager::Manager;
+use crate::model::state::Role;
+
+/// A writer is gone after this many checks without its connection. A new one needs a moment to connect.
+const CHECKS: u32 = 20;
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// After this many failed attempts, the volume waits for an operator.
+const ATTEMPTS: u32 = 3;
+
+/// Watches the restores of the volumes that this node serves, until the manager ends.
+pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
+    let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
+    let Some(own) = node.upgrade().map(|node| node.name().to_owned()) else { return };
+    let mut watchers = BTreeMap::<String, JoinHandle<()>>::new();
+    loop {
+        let state = Arc::clone(&states.borrow_and_update());
+        watchers.retain(|_, watcher| !watcher.is_finished());
+        for name in state.catalog().volumes.keys().filter(|name| writer_id(&state, name, &own).is_some()) {
+            watchers.entry(name.clone()).or_insert_with(|| spawn(watch(node.clone(), manager.clone(), name.clone())));
+        }
+        tokio::select! {
+            result = states.changed() => if result.is_err() { return },
+            () = sleep(CHECK_INTERVAL), if !watchers.is_empty() => {}
+        }
+    }
+}
+
+/// The id of the writer that a volume should have on `node`.
+fn writer_id(state: &ClusterState, name: &str, node: &str) -> Option<u64> {
+    let restore = state.catalog().volumes.get(name)?.restore.as_ref()?;
+    (restore.stage != RestoreStage::Incomplete && catalog::holder(state, name) == Some(node)).then_some(restore.id)
+}
+
+async fn watch(node: Weak<Node>, manager: Weak<Manager>, name: String) {
+    let (mut missed, mut last_id, mut attempts) = (0, None, 0);
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let (Some(node), Some(state)) = (node.upgrade(), manager.upgrade().and_then(|it| it.current_state())) else {
+            return;
+        };
+        let Some(id) = writer_id(&state, &name, node.name()) else { return };
+        missed = if last_id.replace(id) != Some(id) || has_writer(&node, &name) { 0 } else { missed + 1 };
+        if missed >= CHECKS
+            && let Some(uri) = served_uri(&node, &name).await
+            && let Err(error) = undo(&node, &name, id, uri, attempts < ATTEMPTS).await
+        {
+            tracing::warn!(resource = name, "cannot undo the interrupted restore: {error:#}");
+            (missed, attempts) = (0, attempts + 1);
+        }
+    }
+}
+
+async fn served_uri(node: &Node, name: &str) -> Option<String> {
+    let status = node.find(name)?.status().await.ok().filter(|status| status.role == Role::Primary)?;
+    status.volumes.first()?.nbd.first().cloned()
+}
+
+async fn undo(node: &Node, name: &str, writer: u64, uri: String, may_undo: bool) -> anyhow::Result<()> {
+    let manager = membership::manager(node).await?;
+    let take_over = |edit: &mut Edit<'_>| Ok(catalog::take_over_restore(edit, name, writer, node.name(), may_undo));
+    let Some((id, snapshot)) = manager.update_catalog(take_over).await? else { return Ok(()) };
+    crash_point("restore:undoing");
+    clients::apply_rules(node, &manager, Some(name));
+    let source = update_exports(&manager, node.name(), name).await.remove(&snapshot).context("it is not exported")?;
+    // The manager must be able to stop meanwhile. That stops the volume, which ends the copy.
+    drop(manager);
+    let copy = move || {
+        let mut target = Target::open_exclusively(&uri, Some(id), &drop)?;
+        target.write_export(&source).map(|()| target.close())
+    };
+    spawn_blocking(copy).await??;
+    Ok(membership::manager(node).await?.update_catalog(|edit| catalog::finish_restore(edit, name, id)).await?)
+}
