@@ -27,6 +27,8 @@ mod copy_mistakes;
 mod crash_rig;
 mod crashes;
 mod daemon_replacement;
+mod disaster_database;
+mod disasters;
 mod doc_cluster;
 mod drills;
 mod ecosystem;

@@ -8,6 +8,8 @@ use crate::machine::Machine;
 use crate::network::Network;
 use crate::volume_lab::{ALL_NAMES, NAMES};
 use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 const GUIDE: &str = include_str!("../../docs/guide/volumes.md");
@@ -17,6 +19,13 @@ pub(crate) struct Machines {
     machines: Vec<Machine>,
     pub(crate) network: Network,
     dir: TempDir,
+}
+
+fn boot(dir: &Path, network: &Network, side: usize) -> Machine {
+    let dir = dir.join(ALL_NAMES[side]);
+    fs::create_dir_all(dir.join("disks")).unwrap();
+    fs::write(dir.join("drbd.conf"), "").unwrap();
+    Machine::boot(ALL_NAMES[side], &network.namespaces[side], dir)
 }
 
 impl Machines {
@@ -29,12 +38,7 @@ impl Machines {
         ["nbdfuse", "losetup"].into_iter().for_each(|program| drop(find(program)));
         let network = Network::new(count);
         let dir = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().unwrap();
-        let boot = |(name, namespace): (&'static str, &String)| {
-            fs::create_dir_all(dir.path().join(name).join("disks")).unwrap();
-            fs::write(dir.path().join(name).join("drbd.conf"), "").unwrap();
-            Machine::boot(name, namespace, dir.path().join(name))
-        };
-        let machines = ALL_NAMES.into_iter().zip(&network.namespaces).map(boot).collect();
+        let machines = (0..count).map(|side| boot(dir.path(), &network, side)).collect();
         let cluster = Self { machines, network, dir };
         cluster.sh(0, &format!("shimai cluster init lab --address {}", address(0)));
         cluster.sh(0, "shimai resource op defaults timeout=2min");
@@ -105,6 +109,20 @@ impl Machines {
     pub(crate) fn power_off(&mut self, side: usize) {
         self.network.unplug(side);
         drop(self.machines.remove(side));
+    }
+
+    /// Cuts the power of machines, and boots blank ones in their place. Returns the directory with the old ones' files.
+    pub(crate) fn replace(&mut self, sides: Range<usize>) -> PathBuf {
+        let lost = self.dir.path().join("lost");
+        fs::create_dir(&lost).unwrap();
+        sides.clone().rev().for_each(|side| self.network.unplug(side));
+        self.machines.drain(sides.clone());
+        for side in sides {
+            fs::rename(self.dir.path().join(ALL_NAMES[side]), lost.join(ALL_NAMES[side])).unwrap();
+            self.machines.insert(side, boot(self.dir.path(), &self.network, side));
+        }
+        self.network.heal();
+        lost
     }
 
     pub(crate) fn with_crash_points(self) -> Self {

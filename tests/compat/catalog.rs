@@ -37,6 +37,7 @@ fn stored_volumes_snapshots_and_backups_give_back_their_data() {
         assert_image(&site.read_export(node, "triple@first"), &triple(1));
         assert_image(&site.read_export(node, "triple@second"), &triple(3));
     }
+    assert_disks_get_descriptions(&site, &released[1]);
     assert_copy_catches_up(&mut site, &released[1]);
 
     let status = serde_json::from_str(&site.text("status.json")).unwrap();
@@ -68,6 +69,19 @@ fn assert_catalog(site: &Site, released: &[Value]) {
             first_loss(&volume, &current).map_or(Ok(()), Err)
         });
     }
+}
+
+/// The release has stored no descriptions, so the upgraded daemon must.
+fn assert_disks_get_descriptions(site: &Site, volume: &Value) {
+    let (pool, _) = volume["copies"][0]["path"].as_str().unwrap().rsplit_once('/').unwrap();
+    until("the disks are described", SHORT, || {
+        let text = site.run("alpha", &format!("pool scan {pool}"));
+        if text.contains("in-sync") && text.contains("second") && !text.contains("undescribed") {
+            Ok(())
+        } else {
+            Err(text)
+        }
+    });
 }
 
 /// Starts the node whose copy is behind. The stored bitmaps must bring it up to date without a full resync.

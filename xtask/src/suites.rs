@@ -14,6 +14,9 @@ use crate::tiers::{SKIP_DEVICES, SKIP_UNITS, SKIP_WORKLOADS};
 /// This test takes about two minutes beside others. `full cluster` runs it.
 const SKIP_COPY_DATABASE: &str = "--skip=copy_database::";
 
+/// Each of these builds a database and two clusters. `full cluster` runs them.
+const SKIP_DISASTER_DATABASE: &str = "--skip=disaster_database::";
+
 /// Skips the tests of [`CLUSTER_ALONE`].
 pub(crate) const SKIP_REPORTS: &str = "--skip=reports::";
 pub(crate) const SKIP_LARGE_CONFIGURATIONS: &str = "--skip=large_configurations::";
@@ -79,6 +82,7 @@ pub(crate) const CLUSTER: Suite = Suite {
         SKIP_WORKLOADS,
         SKIP_DEVICES,
         SKIP_COPY_DATABASE,
+        SKIP_DISASTER_DATABASE,
         SKIP_REPORTS,
         SKIP_LARGE_CONFIGURATIONS,
         SKIP_COPY_TORTURE,
@@ -92,6 +96,7 @@ pub(crate) const CLUSTER: Suite = Suite {
         "copy_commands::three_copies_are_grown_rolled_back_cloned_and_repaired",
         "crashes::all_die_at_once_and_nothing_is_lost",
         "crashes::the_other_node_is_promoted_when_the_primarys_node_is_lost",
+        "disasters::former_majority_cannot_disturb_a_rebuilt_cluster_and_keeps_its_later_writes::pair",
         "faulty_links::three_copies_continue_without_a_hung_secondary",
         "hung_disks::pair_continues_without_the_hung_disk_of_its_primary",
         "voters::member_without_a_vote_serves_a_volume",

@@ -278,6 +278,13 @@ fn why_ended(name: &str) -> Explanation {
 
 /// Explains why a resource is not up: it was never brought up, or it cannot be.
 fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Explanation, RequestError> {
+    if node.try_manager().is_none() && crate::daemon::host::volume_files::definition_path(node, name).is_some() {
+        return Ok(Explanation {
+            fact: crate::daemon::host::membership::no_manager_message(node),
+            rule: "only the cluster manager starts a volume".into(),
+            command: None,
+        });
+    }
     let config = match node.config_for(name) {
         Ok(config) => config,
         Err(problem) => return Ok(unusable_configuration(&problem)),

@@ -61,7 +61,7 @@ fn destroyed_cluster_is_rebuilt_without_a_resync() {
     let resyncs = || testbed.sh(1, "journalctl -u shimaid | grep -o 'will sync [1-9][0-9]* KiB'");
     let before = resyncs();
     testbed.sh(0, "! shimai cluster destroy --force --confirm other");
-    testbed.run_section(OPERATIONS, "Rebuild the cluster");
+    testbed.run_section(OPERATIONS, "Create the cluster again");
     testbed.sh(testbed.wait_until_serving(), &format!("qemu-io -f raw {VOLUME} -c 'read -P 9 0 4k'"));
     assert_eq!(resyncs(), before);
 }

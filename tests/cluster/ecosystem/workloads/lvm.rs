@@ -142,6 +142,19 @@ fn lvm_and_thin_pools_serve_snapshot_grow_roll_back_and_remove_only_their_own_vo
         cluster.assert_snapshot_has(volume, 1);
     }
 
+    // Both nodes use this volume group, so the import finds two copies at first.
+    for volume in ["tdata", "plain"] {
+        cluster.guest.wait(&format!("shimai pool scan /dev/vg0 | grep '^{volume} *first *snapshot'"));
+    }
+    let copies = cluster.wait_until_ready("plain")["copies"].clone();
+    let [kept, other] = [0, 1].map(|copy| copies[copy]["path"].as_str().unwrap());
+    cluster.sh("shimai volume delete plain --keep-disks --yes");
+    cluster.assert_refused("volume import plain", "--disk");
+    cluster.guest.wait(&format!("lvremove --yes {other}"));
+    cluster.sh("shimai volume import plain --force");
+    assert_eq!(cluster.wait_until_ready("plain")["copies"][0]["path"], kept);
+    cluster.io("plain", "read -P 1 0 64k");
+
     cluster.sh("lvchange --activate y vg0/foreign");
     cluster.fill_thin_pool(0, 85);
     cluster.guest.wait("shimai status | grep 'thin.*% full'");

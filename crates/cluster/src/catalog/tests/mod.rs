@@ -12,6 +12,7 @@ mod requests;
 #[path = "../../../../../tests/compat/samples.rs"]
 mod samples;
 mod snapshot_parts;
+mod survivor;
 mod transactions;
 mod users;
 

@@ -1,0 +1,53 @@
+//! Tests of `cluster rebuild` and of the descriptions of disks.
+
+use super::*;
+use crate::state::Charter;
+
+/// Rebuilds the cluster on a node whose disks are intact, and returns what it has of `data`.
+fn rebuild(cluster: &mut Cluster, node: &str) -> SurvivingCopy {
+    let disk = SurvivingDisk { generation: 0x500, size: 8 * MIB, is_consistent: true, is_up_to_date: true };
+    let disks = cluster.volume("data").copies.get(node).map(|copy| (copy.disk.path.clone(), disk));
+    let (survivor, state) = (Survivor { node: node.into(), disks: disks.into_iter().collect() }, cluster.state.clone());
+    let entries = survivor.entries(&state, state.members[node].clone(), Charter { number: 1, random: 7 }, Timestamp(2));
+    assert!(entries.unwrap().iter().all(|entry| cluster.apply(entry)));
+    assert!(cluster.state.members.keys().eq([node]));
+    survivor.copies(&state)["data"]
+}
+
+#[test]
+fn rebuild_undoes_a_delete_and_neither_uses_nor_deletes_the_disk_of_a_former_member() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    let before = cluster.volume("data").copies.clone();
+    assert!(cluster.grant("data", "b"));
+    cluster.edit(|edit, _| plan_delete(edit, "data", false)).unwrap();
+    assert_eq!(rebuild(&mut cluster, "a"), SurvivingCopy::InSync);
+    cluster.start("a");
+    cluster.admit("b");
+    assert_eq!((cluster.in_sync("data"), &cluster.volume("data").copies["a"]), (vec!["a"], &before["a"]));
+    assert!(cluster.state.catalog().disks().all(|(_, disk)| disk.id != before["b"].disk.id));
+    assert!(cluster.volume("data").operation.is_none() && cluster.grant("data", "a"));
+}
+
+#[test]
+fn survivor_without_a_copy_keeps_the_disks_and_grants_none() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    let before = cluster.volume("data").copies.clone();
+    assert_eq!(rebuild(&mut cluster, "c"), SurvivingCopy::Absent);
+    cluster.admit("a");
+    assert_eq!(cluster.volume("data").copies, before);
+    assert!(!cluster.grant("data", "a"));
+}
+
+#[test]
+fn secondary_under_protocol_a_is_behind_and_its_description_has_no_secret() {
+    let mut cluster = Cluster::with_volume(NewVolume::default());
+    let options = [("net.protocol", "A"), ("net.shared-secret", "sesame")].map(|(key, it)| (key.into(), it.into()));
+    cluster.edit(|edit, _| edit.volume("data").map(|volume| volume.options.extend(options))).unwrap();
+    assert!(cluster.grant("data", "b"));
+    let own = disk_descriptions(&cluster.state, "a").remove(0);
+    assert!(
+        matches!(&own.role, DiskRole::Copy { in_sync, .. } if in_sync.len() == 1 && !in_sync.contains(&own.disk.id))
+    );
+    assert!(!serde_json::to_string(&own).unwrap().contains("sesame"));
+    assert_eq!(rebuild(&mut cluster, "a"), SurvivingCopy::Behind);
+}

@@ -1,0 +1,158 @@
+//! `cluster rebuild`, `cluster readdress`, `pool scan` and `volume import`, with stale copies and returning members.
+
+use crate::harness::network::{address, inside};
+use crate::harness::tools::run;
+use crate::harness::wait::until;
+use crate::lab::WAIT_TIMEOUT;
+use crate::volume_lab::{Rules, VolumeLab, items, under_both_rules};
+use serde_json::Value;
+
+const DESTROY: &str = "cluster destroy --force --confirm lab";
+
+/// A volume on alpha and bravo that bravo serves. It has the byte 2, and its snapshot `first` the byte 1.
+fn lab_with_volume(rules: Rules) -> VolumeLab {
+    let lab = VolumeLab::under(rules);
+    lab.ok(0, "volume create data --size 2M --nodes alpha,bravo");
+    lab.ok(0, "volume move data bravo");
+    lab.fill("data", 1);
+    lab.wait_until_idle();
+    lab.ok(0, "snapshot create data first");
+    lab.fill("data", 2);
+    lab.wait_until_idle();
+    lab
+}
+
+/// Waits until a scan of the pools of `sides` shows a disk of `node` in that state, and returns its row.
+fn scanned(lab: &VolumeLab, sides: &[usize], node: &str, state: &str) -> Value {
+    let paths: Vec<String> = sides.iter().map(|side| lab.pool_directory(*side).display().to_string()).collect();
+    until(&format!("a disk of {node} is {state}"), WAIT_TIMEOUT, || {
+        let rows: Value = serde_json::from_str(&lab.ok(0, &format!("pool scan --json {}", paths.join(" ")))).unwrap();
+        items(&rows).find(|row| row["node"] == node && row["state"] == state).cloned().ok_or(rows.to_string())
+    })
+}
+
+fn assert_has(text: &str, expected: &str) {
+    assert!(text.contains(expected), "{expected:?} is not in: {text}");
+}
+
+fn assert_fails_over_with(lab: &mut VolumeLab, byte: u8) {
+    lab.wait_until_idle();
+    lab.kill(lab.primary("data"));
+    assert_eq!(lab.size_and_fill("data").1, byte);
+}
+
+fn join_again(lab: &VolumeLab, side: usize) {
+    lab.ok(side, DESTROY);
+    lab.join(side, &lab.ok(0, "cluster token"));
+}
+
+fn former_majority_cannot_disturb_a_rebuilt_cluster_and_keeps_its_later_writes(rules: Rules) {
+    let mut lab = lab_with_volume(rules);
+    assert_has(&lab.refused(0, "cluster rebuild --confirm other"), "not \"other\"");
+    assert_has(&lab.refused(0, "cluster rebuild --confirm lab"), "has quorum");
+    scanned(&lab, &[0], "alpha", "in-sync");
+    lab.network.unplug(0);
+    lab.fill("data", 3);
+    assert_eq!(scanned(&lab, &[0, 1], "alpha", "behind")["is-newest"], false);
+    let later = scanned(&lab, &[0, 1], "bravo", "in-sync");
+    assert_has(&lab.ok(0, "cluster rebuild --confirm lab"), "it lacks any write that other members have acknowledged");
+
+    lab.network.heal();
+    lab.wait_for_output(1, "cluster status", "is not a member of this cluster");
+    lab.kill(0);
+    lab.start(0, None);
+    lab.ok(0, "volume move data alpha");
+    assert_eq!((lab.first_byte(0, "data"), lab.first_byte(1, "data")), (2, 3));
+    lab.fill("data", 4);
+
+    [2, 1].into_iter().for_each(|side| join_again(&lab, side));
+    lab.ok(1, &format!("volume import later --nodes bravo --disk {}", later["disk"].as_str().unwrap()));
+    assert_eq!((lab.first_byte(1, "later"), lab.first_byte(1, "data@first")), (3, 1));
+    lab.ok(0, "volume delete later --yes --force");
+    assert_fails_over_with(&mut lab, 4);
+}
+
+fn rebuild_serves_a_stale_copy_only_by_force(rules: Rules) {
+    let mut lab = lab_with_volume(rules);
+    lab.ok(0, "node standby alpha --wait");
+    lab.fill("data", 3);
+    scanned(&lab, &[0], "alpha", "behind");
+    [1, 2].into_iter().for_each(|side| lab.kill(side));
+    assert_has(&lab.ok(0, "cluster rebuild --dry-run"), "may lack acknowledged writes");
+    assert_has(&lab.ok(0, "cluster rebuild --confirm lab"), "may lack acknowledged writes");
+    lab.ok(0, "node unstandby alpha --wait");
+    assert_has(&lab.ok(0, "role data"), "Secondary");
+    lab.ok(0, "primary --force --yes data");
+    assert_eq!(lab.size_and_fill("data").1, 2);
+}
+
+fn destroyed_cluster_is_imported_in_place_from_a_stale_copy_by_force(rules: Rules) {
+    let mut lab = lab_with_volume(rules);
+    lab.ok(0, "node standby alpha --wait");
+    lab.fill("data", 3);
+    let (stale, _) = (scanned(&lab, &[0], "alpha", "behind"), scanned(&lab, &[0], "alpha", "snapshot"));
+    assert_has(&lab.refused(0, &format!("volume import twin --disk {}", stale["disk"].as_str().unwrap())), "unused");
+    [2, 0].into_iter().for_each(|side| drop(lab.ok(side, DESTROY)));
+    lab.ok(0, &format!("cluster init lab --address {}", address(0)));
+    join_again(&lab, 1);
+    lab.join(2, &lab.ok(0, "cluster token"));
+
+    assert_has(&lab.refused(0, "volume import data"), "may lack acknowledged writes");
+    lab.ok(0, "volume import data --force --nodes charlie");
+    assert_eq!(lab.copies("data")[0].to_str(), stale["path"].as_str());
+    assert_eq!(lab.first_byte(2, "data@first"), 1);
+    assert_fails_over_with(&mut lab, 2);
+}
+
+fn members_move_to_new_addresses_alone_and_all_at_once(rules: Rules) {
+    let mut lab = lab_with_volume(rules);
+    let renumber = |lab: &VolumeLab, side: usize, number: usize| {
+        let script = format!("ip address flush dev wire0 && ip address add 10.77.0.{number}/24 dev wire0");
+        run(inside(&lab.network.namespaces[side], "sh").args(["-c", &script]));
+    };
+    assert_has(&lab.refused(0, "cluster readdress alpha=10.77.0.21"), "cannot listen");
+    assert_has(&lab.refused(0, "cluster readdress bravo=10.77.0.3"), "belongs to charlie");
+    assert_has(&lab.refused(0, "cluster readdress delta=10.77.0.4"), "no member");
+    renumber(&lab, 0, 21);
+    lab.ok(0, "cluster readdress alpha=10.77.0.21");
+    lab.fill("data", 3);
+    lab.wait_until_idle();
+
+    (0..3).for_each(|side| lab.kill(side));
+    for side in 0..3 {
+        renumber(&lab, side, 11 + side);
+        lab.start(side, None);
+        lab.wait_for_output(side, if side == 0 { "why data" } else { "status" }, "shimai cluster readdress");
+        lab.ok(side, "cluster readdress alpha=10.77.0.11 bravo=10.77.0.12 charlie=10.77.0.13");
+    }
+    lab.wait_for_members();
+    assert_fails_over_with(&mut lab, 3);
+}
+
+under_both_rules!(
+    former_majority_cannot_disturb_a_rebuilt_cluster_and_keeps_its_later_writes,
+    rebuild_serves_a_stale_copy_only_by_force,
+    destroyed_cluster_is_imported_in_place_from_a_stale_copy_by_force,
+    members_move_to_new_addresses_alone_and_all_at_once,
+);
+
+#[test]
+fn destroy_ends_the_last_primary_and_the_saved_commands_create_its_volume_again() {
+    let lab = lab_with_volume(Rules::Pair);
+    lab.ok(0, "schedule create data snapshot --name daily --every 1d --at 02:30 --keep 3");
+    let file = lab.scratch().join("saved");
+    let save = || {
+        lab.ok(0, &format!("config save {}", file.display()));
+        std::fs::read_to_string(&file).unwrap()
+    };
+    let saved = save();
+    [2, 0, 1].into_iter().for_each(|side| drop(lab.ok(side, DESTROY)));
+    assert!(lab.status(1, "data").is_err());
+
+    lab.ok(0, &format!("cluster init lab --address {}", address(0)));
+    (1..3).for_each(|side| lab.join(side, &lab.ok(0, "cluster token")));
+    saved.lines().filter_map(|line| line.strip_prefix("# shimai ")).for_each(|line| drop(lab.ok(0, line)));
+    lab.ok(0, &format!("config load {} --replace", file.display()));
+    assert_has(&lab.ok(0, "schedule list"), "02:30");
+    assert_eq!(save(), saved);
+}
