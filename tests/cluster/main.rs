@@ -89,6 +89,7 @@ mod storage_api;
 mod store_faults;
 mod stores;
 mod tenures;
+mod terminal;
 mod tiebreakers;
 mod topologies;
 mod torture;

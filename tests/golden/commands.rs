@@ -251,6 +251,38 @@ fn commands_of_the_cluster_are_explained_without_a_daemon() {
     );
 }
 
+#[test]
+fn default_help_fits_one_screen_and_topics_have_the_rest() {
+    let workspace = Workspace::new("");
+    let short = workspace.ok(&["--help"]);
+    assert!(short.lines().count() < 24 && short == workspace.ok(&["help"]), "{short}");
+    for (topic, expected) in [("drbd", [true, false]), ("pcs", [false, true]), ("all", [true, true])] {
+        let help = workspace.ok(&["help", topic]);
+        assert_eq!(["\n  create-md ", "\n  stonith "].map(|name| help.contains(name)), expected, "{help}");
+    }
+    let create = workspace.ok(&["volume", "create", "--help"]);
+    let (own, global) = create.split_once("\nGlobal options:\n").expect("the global options have a heading");
+    assert!(own.contains("--nodes <") && global.contains("--node <"), "{create}");
+}
+
+#[test]
+fn usage_error_is_one_line_and_names_the_help() {
+    let workspace = Workspace::new("");
+    for (line, expected) in [
+        ("volume grow data", "--size <SIZE>; usage: volume grow "),
+        ("volume create data --sise 1G", "a similar argument exists: '--size'"),
+        ("volume create data --size 1G --node other", "use --nodes other"),
+        ("pool create fast --lvm vg0 --node=a,b", "use --nodes a,b"),
+        ("snapshot delete data", "expected VOLUME@SNAPSHOT"),
+    ] {
+        let words = Vec::from_iter(line.split(' '));
+        let text = workspace.refused(&words, 1);
+        let (message, next) = text.split_once('\n').unwrap();
+        assert!(message.starts_with("shimai: ") && message.contains(expected), "{text}");
+        assert_eq!(next, format!("next: shimai {} --help\n", words[..2].join(" ")));
+    }
+}
+
 /// Without a daemon, every cluster command reports that shimaid does not answer.
 #[test]
 fn commands_of_the_cluster_need_a_daemon_to_be_done() {

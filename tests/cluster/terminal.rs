@@ -1,0 +1,76 @@
+//! What an operator at a terminal sees: the status table, `wait`, and Ctrl-C.
+
+use std::io::{BufRead, BufReader, Read};
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Command, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::harness::node::SHIMAI;
+use crate::harness::tools::{run, tool};
+use crate::volume_lab::VolumeLab;
+
+/// The output of `status` on a terminal, with single spaces between the columns.
+fn status(lab: &VolumeLab, options: &str) -> String {
+    let line = format!("{SHIMAI} status --color never {options}");
+    let text = run(tool("script").args(["-qec", &line, "/dev/null"]).env("SHIMAI_RUN_DIR", lab.node(0).run_dir()));
+    text.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" ") + "\n").collect()
+}
+
+/// `shimai` on alpha. A test run in the background would pass on an ignored SIGINT.
+fn shimai(lab: &VolumeLab, line: &str) -> Command {
+    let mut command = Command::new("env");
+    command.args(["--default-signal=INT", SHIMAI]).args(line.split(' ')).env("SHIMAI_RUN_DIR", lab.node(0).run_dir());
+    command
+}
+
+#[test]
+fn status_marks_a_lost_copy_and_wait_returns_when_it_is_back() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 4MB --copies 3");
+    lab.ok(0, "volume resize data --size 8Mi");
+    lab.ok(0, "snapshot create data@first");
+    lab.ok(0, "volume move data alpha");
+    lab.ok(0, "resource create web Dummy --with data");
+    lab.ok(0, "wait web");
+    lab.ok(0, "wait");
+    let text = status(&lab, "");
+    let rows = "\ndata ready 8 MiB alpha alpha, bravo, charlie\n\nSERVICE STATE NODES\nweb started alpha\n";
+    assert!(text.starts_with("Health: OK\n\nNODE ") && text.ends_with(rows), "{text}");
+    for detailed in [lab.ok(0, "status"), status(&lab, "--full")] {
+        assert!(detailed.contains("role:Primary") && !detailed.contains("PRIMARIES"), "{detailed}");
+    }
+    assert!(lab.refused(0, "wait dta").contains("there is no volume or service \"dta\""));
+
+    lab.kill(2);
+    lab.wait_for_members();
+    lab.wait_for_output(0, "volume list", " degraded ");
+    let text = status(&lab, "");
+    assert!(text.contains("\ncharlie unreachable ") && text.contains(", charlie (offline)\n"), "{text}");
+    assert_eq!(shimai(&lab, "wait --timeout 1").output().unwrap().status.code(), Some(5));
+    lab.start(2, None);
+    lab.ok(2, "wait");
+    assert_eq!(lab.ok(2, "dstate data").trim(), "UpToDate/UpToDate");
+
+    lab.ok(0, "resource delete web");
+    lab.ok(0, "resource disable data");
+    lab.ok(0, "wait");
+    assert!(lab.refused(0, "wait data --timeout 1").contains("data: it is not running"));
+}
+
+#[test]
+fn interrupted_command_says_that_its_operation_continues() {
+    let lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 16M --nodes alpha,bravo --multi-copy c-max-rate=250K resync-rate=250K");
+    lab.fill("data", 1);
+    let mut client = shimai(&lab, "volume add-copy data charlie").stderr(Stdio::piped()).spawn().unwrap();
+    let (mut errors, mut text) = (BufReader::new(client.stderr.take().unwrap()), String::new());
+    errors.read_line(&mut text).unwrap();
+    lab.wait_for_output(0, "volume list", " adding-copy ");
+    kill(Pid::from_raw(client.id().try_into().unwrap()), Signal::SIGINT).unwrap();
+    errors.read_to_string(&mut text).unwrap();
+    assert_eq!(client.wait().unwrap().signal(), Some(Signal::SIGINT as i32), "{text}");
+    assert!(text.contains("has started continues\nnext: shimai operation list\n"), "{text}");
+    lab.wait_for_output(0, "operation list", " running ");
+}
