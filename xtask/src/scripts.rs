@@ -1,6 +1,6 @@
 //! Lints the shell, Python and JavaScript files of the repository.
 //!
-//! ruff, mypy and eslint are installed into `target/linters`, and only when there is a file for them to check.
+//! ruff, mypy, eslint and tsc are installed into `target/linters`, and only when there is a file for them to check.
 
 use std::fs;
 use std::io::Read;
@@ -11,21 +11,22 @@ use anyhow::Result;
 
 use crate::steps::{output, run};
 
-/// The Python and JavaScript files of release 0.1.0, which are not linted. Do not add to this list.
+/// The Python files of release 0.1.0, which are not linted. Do not add to this list.
 const EXEMPT: &[&str] = &[
-    "src/daemon/transport/http/page/page.js",
     "tests/tools/export_name.py",
     "tests/tools/illegal_requests.py",
     "tests/tools/leave_unread.py",
     "tests/tools/otlp/collector.py",
     "tests/tools/overlapping_writes.py",
-    "tests/tools/page/follow.js",
 ];
 
 const LINTERS: &str = "target/linters";
 const PYTHON: &str = "/usr/bin/python3";
 const PYTHON_LINTERS: [&str; 2] = ["ruff==0.14.0", "mypy==1.18.2"];
-const JAVASCRIPT_LINTERS: [&str; 3] = ["eslint@9.37.0", "@eslint/js@9.37.0", "globals@16.4.0"];
+const JAVASCRIPT_LINTERS: [&str; 4] = ["eslint@9.37.0", "@eslint/js@9.37.0", "globals@16.4.0", "typescript@5.9.3"];
+
+/// The settings with which tsc checks the JSDoc types of the console.
+const CONSOLE_PROJECT: &str = "src/daemon/transport/http/page/jsconfig.json";
 
 /// eslint's recommended rules. The file is written beside the packages that it imports.
 const ESLINT_CONFIG: &str = r#"import js from "@eslint/js";
@@ -112,13 +113,15 @@ fn lint_python(paths: &[&str]) -> Result<()> {
 fn lint_javascript(paths: &[&str]) -> Result<()> {
     let directory = format!("{LINTERS}/javascript");
     let (eslint, config) = (format!("{directory}/node_modules/.bin/eslint"), format!("{directory}/eslint.config.mjs"));
-    if !Path::new(&eslint).exists() {
+    let tsc = format!("{directory}/node_modules/.bin/tsc");
+    if !Path::new(&eslint).exists() || !Path::new(&tsc).exists() {
         fs::create_dir_all(&directory)?;
         let options = ["install", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix", &directory];
         run(Command::new("npm").args(options).args(JAVASCRIPT_LINTERS))?;
     }
     fs::write(&config, ESLINT_CONFIG)?;
-    run(Command::new(eslint).args(["--max-warnings=0", "--config", &config, "--"]).args(paths))
+    run(Command::new(eslint).args(["--max-warnings=0", "--config", &config, "--"]).args(paths))?;
+    run(Command::new(tsc).args(["--project", CONSOLE_PROJECT]))
 }
 
 #[cfg(test)]
@@ -134,7 +137,7 @@ mod tests {
             ("tests/tools/new.py", "import sys", Some(Language::Python)),
             ("packaging/new", "#!/usr/bin/python3 -u", Some(Language::Python)),
             ("src/daemon/transport/http/page/new.js", "", Some(Language::JavaScript)),
-            ("src/daemon/transport/http/page/page.js", "", None),
+            ("tests/tools/export_name.py", "", None),
             ("tests/golden/data/import/input.sh", "#!/bin/sh", None),
             ("src/lib.rs", "#![deny(missing_docs)]", None),
             ("README.md", "# shimai", None),

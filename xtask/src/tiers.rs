@@ -89,7 +89,7 @@ pub(crate) const TEST: &[Step] = &[
     FMT,
     cargo("fuzz-fmt", "rustfmt on the fuzz targets", &["fmt", "--manifest-path", FUZZ_MANIFEST, "--check"]),
     MESSAGES,
-    function("scripts", "shellcheck, ruff, mypy and eslint", scripts::lint),
+    function("scripts", "shellcheck, ruff, mypy, eslint and tsc", scripts::lint),
     background("build", "the programs and test suites, optimised", "packages", |_| {
         Ok(cargo_release(&["--no-run", "--test=*"]))
     }),

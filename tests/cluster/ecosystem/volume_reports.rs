@@ -1,4 +1,4 @@
-//! Pools, volumes, snapshots and schedules in `status`, `why`, `dump`, the timeline, the metrics and the status page.
+//! Pools, volumes, snapshots and schedules in `status`, `why`, `dump`, the timeline, the metrics and the console.
 
 use super::repo_path;
 use crate::harness::network::inside;
@@ -64,7 +64,7 @@ fn volumes_pools_and_snapshots_appear_in_every_report() {
 }
 
 #[test]
-fn status_page_lists_volumes_and_pools_and_metrics_have_its_certificate() {
+fn console_manages_volumes_and_metrics_have_its_certificate() {
     let mut lab = VolumeLab::new();
     let dir = lab.scratch().display().to_string();
     let new_certificate = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost \
@@ -73,10 +73,14 @@ fn status_page_lists_volumes_and_pools_and_metrics_have_its_certificate() {
     lab.kill(2);
     let options = ["--http-listen", "127.0.0.1:9942", "--http-tls-certificates", &dir];
     lab.nodes[2].daemon_arguments.extend(options.map(String::from));
+    super::http::add_users(&mut lab.nodes[2]);
     lab.start(2, None);
     lab.wait_for_members();
-    for line in ["volume create data --size 4M", "snapshot create data first", "schedule create data verify --every 1h"]
-    {
+    for line in [
+        "volume create data --size 4M --nodes alpha,bravo --label note=<i>text</i>",
+        "snapshot create data first",
+        "schedule create data verify --every 1h",
+    ] {
         lab.ok(0, line);
     }
     let namespace = &lab.nodes[2].namespace;
@@ -84,7 +88,8 @@ fn status_page_lists_volumes_and_pools_and_metrics_have_its_certificate() {
     browser.arg(repo_path("tests/tools/page/volumes.js")).args([repo_path("target/page"), find("chromium")]);
     run(browser.arg("https://localhost:9942/").env("TMPDIR", &dir));
 
-    let metrics = run(inside(namespace, "curl").args(["-sfk", "https://localhost:9942/metrics"]));
+    let metrics =
+        run(inside(namespace, "curl").args(["-sfk", "-uvera:only-looks-at-things", "https://localhost:9942/metrics"]));
     let series =
         format!("shimai_certificate_expiry_timestamp_seconds{{interface=\"http\",file=\"{dir}/server-cert.pem\"}}");
     let end = "date +%s -d \"$(openssl x509 -in server-cert.pem -noout -enddate | cut -d= -f2)\"";

@@ -1,7 +1,7 @@
-//! Tests the web page in Chromium and `shimai top` in a terminal. `tests/tools/page/follow.js` drives the scenario by
+//! Tests the console in Chromium and `shimai top` in a terminal. `tests/tools/page/follow.js` drives the scenario by
 //! printing one step per line.
 //!
-//! `SHIMAI_SCREENSHOTS=$PWD/docs` regenerates the screenshots in the documentation.
+//! `SHIMAI_SCREENSHOTS=DIR` saves a screenshot of each page that a scenario inspects.
 
 use super::http::{add_users, listen};
 use super::testbed::poll_slowly;
@@ -57,7 +57,7 @@ fn the_page_and_the_terminal_follow_a_failover() {
                 configure(&lab, &quick);
             }
             "lose bravo" => lab.kill(1),
-            figure => println!("{figure}"),
+            step => panic!("unknown step: {step}"),
         }
     }
     assert!(browser.0.wait().unwrap().success());

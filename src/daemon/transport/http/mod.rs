@@ -13,6 +13,7 @@
 
 mod access;
 mod body;
+mod page;
 mod routes;
 mod v1;
 

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::access::{HttpUser, is_own_host};
 use super::body::ResponseBody;
-use super::{Client, HttpServer, v1};
+use super::{Client, HttpServer, page, v1};
 use crate::control::{Request, Verb};
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::monitoring::collector::{REPORT_CACHE_TIME, report};
@@ -29,14 +29,7 @@ type HttpError = (Code, String);
 
 const PLAIN: &str = "text/plain; charset=utf-8";
 
-/// The static files of the status page: path, content type and contents.
-const FILES: &[(&str, &str, &str)] = &[
-    ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
-    ("/page.css", "text/css; charset=utf-8", include_str!("page/page.css")),
-    ("/page.js", "text/javascript; charset=utf-8", include_str!("page/page.js")),
-];
-
-/// The actions that the status page can run: name, verb, and arguments for the manager. None of them may discard data
+/// The actions of the console outside `/v1`: name, verb, and arguments for the manager. None of them may discard data
 /// or be irreversible.
 const ACTIONS: &[(&str, Verb, &[&str])] = &[
     ("verify", Verb::Verify, &[]),
@@ -90,8 +83,8 @@ async fn route(server: &HttpServer, client: Client, head: &Parts) -> Result<Resp
         return probe(server, head, check).await;
     }
     let user = authenticate(server, head)?;
-    if let Some((_, kind, text)) = FILES.iter().find(|(known, ..)| *known == path) {
-        return Ok(full_response(Code::OK, kind, *text));
+    if let Some((kind, text)) = page::file(path) {
+        return Ok(full_response(Code::OK, kind, text));
     }
     match path {
         "/metrics" => {

@@ -1,0 +1,53 @@
+// The totals of nodes, capacity and volumes.
+
+import { h } from './dom.js';
+import { size, sum } from './format.js';
+import { card, feedState, severity } from './widgets.js';
+
+/** @import { Child, View } from './dom.js' */
+/** @import { Feed } from './feeds.js' */
+/** @import { Pool, Summary } from './types.js' */
+/** @typedef {{amount: number, text: string, style: string}} Share */
+
+/** @type {(summary: Summary, pools: Feed<{items: Pool[]}>) => View} */
+export function totals({ nodes, volumes }, pools) {
+  const usages = poolsInUse(pools.value?.items ?? []).flatMap(pool => pool.usage ?? []);
+  const capacity = sum(usages.map(usage => usage.total));
+  const free = sum(usages.map(usage => usage.free));
+  const space = [
+    { amount: capacity - free, text: `${size(capacity - free)} used`, style: 'accent' },
+    { amount: free, text: `${size(free)} free`, style: 'faint' },
+  ];
+  return h('div', { class: 'totals' },
+    total('Total nodes', `${nodes.length}`, '', byState(nodes)),
+    total('Total capacity', capacity ? size(capacity) : '–', 'on reachable nodes', capacity ? space : [], feedState(pools)),
+    total('Total volumes', `${volumes.length}`, size(sum(volumes.map(volume => volume.size ?? 0))), byState(volumes)));
+}
+
+/**
+ * Leaves out the default pool, which is on the system disk, if it is empty and the cluster has another pool.
+ * @param {Pool[]} pools
+ */
+export function poolsInUse(pools) {
+  const defined = pools.filter(pool => pool.name !== 'default');
+  return defined.length && !pools.some(pool => pool.name === 'default' && pool.disks) ? defined : pools;
+}
+
+/** @type {(objects: {state: string}[]) => Share[]} */
+const byState = objects => [...new Set(objects.map(object => object.state))].sort().map(state => {
+  const amount = objects.filter(object => object.state === state).length;
+  return { amount, text: `${amount} ${state}`, style: severity(state) };
+});
+
+/** @type {(title: string, figure: string, remark: string, shares: Share[], problem?: Child) => View} */
+function total(title, figure, remark, shares, problem) {
+  const amounts = shares.map(share => share.amount);
+  /** @param {number} amount */
+  const percent = amount => `${100 * amount / sum(amounts)}%`;
+  return card(title, [],
+    h('p', {}, h('strong', {}, figure), ' ', h('small', {}, remark)),
+    h('svg', { class: 'shares', 'aria-hidden': 'true' }, shares.map(({ amount, style }, place) =>
+      h('rect', { class: style, x: percent(sum(amounts.slice(0, place))), width: percent(amount), height: '100%' }))),
+    h('ul', { class: 'legend' }, shares.map(({ text, style }) => h('li', { class: style }, text))),
+    problem);
+}

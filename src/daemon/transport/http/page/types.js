@@ -1,0 +1,94 @@
+// The parts of the replies that the console reads; /v1/openapi.json describes them. Only the type checker loads this file.
+
+/**
+ * @typedef {object} Summary
+ * @property {string | null} cluster
+ * @property {string} node
+ * @property {'ok' | 'degraded' | 'no-quorum'} status
+ * @property {Cause[]} causes
+ * @property {Member[]} nodes
+ * @property {VolumeRow[]} volumes
+ * @property {{name: string, state: string, nodes: string[], reason: string | null}[]} services
+ * @property {string[]} failed-services
+ * @property {TimelineEvent[]} events
+ */
+
+/**
+ * @typedef {{fact: string, rule: string, command: string}} Problem
+ * @typedef {Problem & {subjects: string[], consequences: {subjects: string[], fact: string}[]}} Cause
+ * @typedef {{problems: Problem[], placement: string | null}} Why
+ * @typedef {{number: number, cause: number | null, at: number, message: string}} TimelineEvent
+ * @typedef {{name: string, state: string, 'is-arbiter': boolean, 'is-leader': boolean, 'failed-addresses': string[]}} Member
+ * @typedef {{name: string, node: string, disks: number, usage: {total: number, free: number} | null, error: string | null}} Pool
+ * @typedef {{notes: {message: string}[], warnings: {message: string}[]}} Change
+ */
+
+/**
+ * @typedef {object} VolumeRow
+ * @property {string} name
+ * @property {boolean} is-in-catalog
+ * @property {number | null} size
+ * @property {string} state
+ * @property {string | null} primary
+ * @property {Record<string, string>} copies
+ * @property {Record<string, string>} labels
+ */
+
+/**
+ * @typedef {object} Volume
+ * @property {string} name
+ * @property {string} id
+ * @property {number} size
+ * @property {string} pool
+ * @property {string | null} mount
+ * @property {string | null} vip
+ * @property {number} [minimum]
+ * @property {{node: string, 'lag-ms'?: number, checksums?: Checksums}[]} copies
+ * @property {{kind: string, node: string | null, description: string}[]} [users]
+ * @property {Snapshot[]} snapshots
+ * @property {Schedule[]} schedules
+ */
+
+/**
+ * @typedef {object} Checksums
+ * @property {number} healed-blocks
+ * @property {number} bad-blocks
+ * @property {number} unverified-blocks
+ * @property {number | null} scrub-percent
+ * @property {number | null} last-scrub
+ */
+
+/** @typedef {{name: string, id: string, at: number, nodes: string[], 'is-ready': boolean, 'missing-on': string[]}} Snapshot */
+
+/**
+ * @typedef {object} Schedule
+ * @property {string} job
+ * @property {string} [name]
+ * @property {string} [at]
+ * @property {number} every-seconds
+ * @property {number | null} keep
+ * @property {string | null} directory
+ * @property {string | null} running-on
+ * @property {number | null} last-success
+ * @property {string | null} last-error
+ */
+
+/**
+ * @typedef {{requests: number, bytes: number, 'waited-micros': number}} Traffic
+ * @typedef {{total: number, left: number, 'bytes-per-second': number, 'seconds-left': number | null}} SyncProgress
+ * @typedef {{peer: string, state: string, 'out-of-sync': number, 'is-paused': boolean, progress: SyncProgress | null}} Link
+ * @typedef {{hosts: Host[]}} Activity
+ */
+
+/**
+ * @typedef {object} Host
+ * @property {string} node
+ * @property {number} at-ms
+ * @property {Traffic} reads
+ * @property {Traffic} writes
+ * @property {Link[]} links
+ * @property {number[]} out-of-sync-map
+ * @property {Problem[]} problems
+ */
+
+export {};

@@ -1,0 +1,75 @@
+// The page of one volume.
+
+import { deleteVolume, growVolume, moveVolume } from './actions.js';
+import { volumePath } from './api.js';
+import { copies } from './copies.js';
+import { button } from './dialog.js';
+import { h } from './dom.js';
+import { follow } from './feeds.js';
+import { labels, size } from './format.js';
+import { POINTS, graphs } from './graphs.js';
+import { backups, snapshots } from './snapshots.js';
+import { advice, badge, card, feedState, note, table, timeline } from './widgets.js';
+
+/** @import { Child, View } from './dom.js' */
+/** @import { Feed } from './feeds.js' */
+/** @import { Activity, Host, Problem, Summary, Volume, VolumeRow, Why } from './types.js' */
+
+/** @type {(summary: Summary, name: string) => Child[]} */
+export function volumePage(summary, name) {
+  const back = h('a', { href: '#', class: 'back' }, 'All volumes');
+  const row = summary.volumes.find(volume => volume.name === name);
+  if (!row) return [back, h('h1', {}, 'No such volume'), note(`There is no volume ${name}.`)];
+  /** @type {Feed<Activity>} */
+  const activity = follow(volumePath(name, 'activity'), 2, POINTS + 1);
+  /** @type {Feed<Volume> | undefined} */
+  const details = row['is-in-catalog'] ? follow(volumePath(name), 4) : undefined;
+  const volume = details?.value;
+  const hosts = activity.value?.hosts ?? [];
+  return [
+    back,
+    heading(row, volume),
+    details && feedState(details),
+    copies(row, volume, hosts, summary.node),
+    why(follow(volumePath(name, 'why'), 5), hosts),
+    graphs(activity, row.primary),
+    volume && users(volume),
+    volume && snapshots(volume),
+    volume && backups(volume),
+    timeline(summary.events, event => event.message.split(/[\s,:/@]/).includes(name)),
+  ];
+}
+
+/** @type {(row: VolumeRow, volume: Volume | undefined) => View} */
+function heading(row, volume) {
+  const targets = Object.keys(row.copies).filter(node => node !== row.primary && ['in-sync', 'diskless'].includes(row.copies[node]));
+  const facts = [
+    row.size && size(row.size),
+    !row['is-in-catalog'] && 'defined in a .res file',
+    volume && `pool ${volume.pool}`,
+    volume?.mount && `mounted at ${volume.mount}`,
+    volume?.vip && `virtual IP ${volume.vip}`,
+    ...labels(row.labels),
+  ];
+  return h('div', { class: 'bar' },
+    h('div', {}, h('h1', {}, `${row.name} `, badge(row.state)), note(facts.filter(Boolean).join(' · '))),
+    volume && [button(growVolume(volume)), targets.length > 0 && button(moveVolume(volume, targets)), button(deleteVolume(volume), 'danger')]);
+}
+
+/** @type {(feed: Feed<Why>, hosts: Host[]) => View} */
+function why(feed, hosts) {
+  /** @type {(prefix: string) => (problem: Problem) => View} */
+  const item = prefix => problem =>
+    h('details', { key: prefix + problem.rule }, h('summary', { class: 'warn' }, prefix + problem.fact), advice(problem));
+  const problems = [...feed.value?.problems.map(item('')) ?? [], ...hosts.flatMap(host => host.problems.map(item(`${host.node} reports: `)))];
+  return card('Why', [],
+    feedState(feed) || (!problems.length && h('p', {}, 'This volume has no warnings.')),
+    problems,
+    feed.value?.placement && h('details', { key: 'placement' }, h('summary', {}, 'Why it runs where it does'), h('pre', {}, feed.value.placement)));
+}
+
+/** @param {Volume} volume */
+function users({ users = [] }) {
+  const rows = users.map(({ description, kind, node }) => ({ cells: [description, kind, node ?? '–'] }));
+  return card('Users', [], rows.length ? table(['User', 'Kind', 'Node'], rows) : note('Nothing uses this volume.'));
+}

@@ -1,0 +1,48 @@
+// The table of all volumes, with its filter.
+
+import { h } from './dom.js';
+import { redraw } from './feeds.js';
+import { labels, size } from './format.js';
+import { badge, card, note, severity, table } from './widgets.js';
+
+/** @import { Child, View } from './dom.js' */
+/** @import { VolumeRow } from './types.js' */
+
+let filter = '';
+
+/** @param {Event} event */
+function oninput(event) {
+  filter = /** @type {HTMLInputElement} */ (event.target).value;
+  redraw();
+}
+
+/** @param {VolumeRow} volume */
+function matches(volume) {
+  const text = [volume.name, volume.state, ...Object.entries(volume.copies).flat(), ...labels(volume.labels)].join(' ').toLowerCase();
+  return filter.toLowerCase().split(' ').every(word => text.includes(word));
+}
+
+/** @param {VolumeRow} volume Volumes that need attention come first. */
+const rank = volume => ['bad', 'warn', 'faint', 'good'].indexOf(severity(volume.state));
+
+/** @param {VolumeRow} volume */
+const row = volume => ({
+  key: volume.name,
+  cells: [
+    [h('a', { href: `#${new URLSearchParams({ volume: volume.name })}` }, volume.name), ' ', h('small', {}, labels(volume.labels).join(' '))],
+    badge(volume.state),
+    volume.size === null ? '–' : size(volume.size),
+    volume.primary ?? '–',
+    Object.entries(volume.copies).map(([node, state]) => badge(state, state === 'in-sync' ? node : `${node}: ${state}`)),
+  ],
+});
+
+/** @type {(volumes: VolumeRow[], createButton: Child) => View} */
+export function volumeTable(volumes, createButton) {
+  const rows = volumes.filter(matches).sort((one, other) => rank(one) - rank(other)).map(row);
+  const search = h('input', { type: 'search', 'aria-label': 'Filter', placeholder: 'Filter by name, state, node or label', value: filter, oninput });
+  return card('Volumes', [filter && h('small', {}, `${rows.length} of ${volumes.length}`), search, createButton],
+    rows.length
+      ? h('div', { class: 'scroll' }, table(['Volume', 'State', 'Size', 'Primary', 'Copies'], rows))
+      : note(volumes.length ? 'No volume matches the filter.' : 'There are no volumes yet.'));
+}
