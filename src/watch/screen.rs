@@ -1,4 +1,4 @@
-//! `shimai top`: the status page as lines of text. The most important lines come first, because the terminal may cut
+//! `shimai top`: one node's report as lines of text. The most important lines come first, because the terminal may cut
 //! off the rest.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -60,7 +60,7 @@ pub struct Arguments {
     /// Certificates for `net { tls yes; }`: the same files as for NBD, issued for this node's name; reloaded on SIGHUP
     #[arg(long, value_name = "DIR", env = "SHIMAI_LINK_TLS_CERTIFICATES")]
     pub link_tls_certificates: Option<PathBuf>,
-    /// Serve health checks, metrics, events and the status page over HTTP
+    /// Serve health checks, metrics, events and the console over HTTP
     #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_HTTP_LISTEN")]
     pub http_listen: Option<SocketAddr>,
     /// Use TLS on the HTTP port, with server-cert.pem and server-key.pem from this directory; reloaded on SIGHUP

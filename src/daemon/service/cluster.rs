@@ -118,7 +118,7 @@ pub(super) async fn execute(
     execute_as(node, &Caller::local(node, 0), arguments, out).await
 }
 
-/// Runs a command of the status page, and records its caller in the timeline.
+/// Runs a command of the console, and records its caller in the timeline.
 pub(in crate::daemon) async fn perform_as(
     node: &Node,
     caller: &Caller,
