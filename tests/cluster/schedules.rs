@@ -3,6 +3,7 @@
 use crate::crash_rig::faults::{enable_fake_clock, set_clock};
 use crate::doc_cluster::{commands, section};
 use crate::harness::disks::write_at;
+use crate::harness::tools::{run, tool};
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
 use crate::pools::FileSystem;
@@ -21,8 +22,12 @@ fn lab_with_volume(rules: Rules) -> (VolumeLab, usize) {
     (lab, primary)
 }
 
+fn label(schedule: &Value) -> String {
+    ["job", "name"].iter().filter_map(|key| schedule[*key].as_str()).collect::<Vec<_>>().join(":")
+}
+
 fn schedule<'a>(volume: &'a Value, job: &str) -> &'a Value {
-    items(&volume["schedules"]).find(|schedule| schedule["job"] == job).expect("the schedule exists")
+    items(&volume["schedules"]).find(|schedule| label(schedule) == job).expect("the schedule exists")
 }
 
 /// Waits until the record of `data` satisfies a condition.
@@ -114,13 +119,21 @@ fn documented_schedule_commands_succeed_and_mistakes_are_refused(rules: Rules) {
         ("schedule create data backup --to relative", "--to"),
         ("schedule create data verify", "--every"),
         ("schedule create data snapshot --every 1h --keep 64", "--keep"),
+        ("schedule create data verify --at 25:00", "--at"),
+        ("schedule delete data snapshot --name weekly", "data has no snapshot:weekly schedule"),
         ("schedule delete data verify", "data has no verify schedule"),
     ] {
         let error = lab.refused(2, line);
         assert!(error.contains(cause), "{line}: {error}");
     }
+    for setting in
+        ["--to s3://key:HIDDEN@bucket/x", "--to ftp://key:HIDDEN@host", "--encrypt-to AGE-SECRET-KEY-1HIDDEN"]
+    {
+        let error = lab.refused(2, &format!("schedule create data backup {setting}"));
+        assert!(!error.contains("HIDDEN"), "{error}");
+    }
     let schedules = lab.volume("data").unwrap()["schedules"].clone();
-    assert_eq!(items(&schedules).map(|it| it["job"].clone()).collect::<Vec<_>>(), ["snapshot", "backup"]);
+    assert_eq!(items(&schedules).map(label).collect::<Vec<_>>(), ["snapshot", "backup", "snapshot:daily"]);
 }
 
 fn snapshot_schedule_in_a_small_pool_continues_and_leaves_room_for_a_rollback(rules: Rules) {
@@ -186,6 +199,75 @@ fn snapshots_taken_while_the_clock_was_ahead_expire_first(rules: Rules) {
     wait_for_volume(&lab, "two snapshots are dated in the future", |volume| are_ahead(volume) == [true; 2]);
     (0..2).for_each(|side| set_clock(lab.node(side), 0));
     wait_for_volume(&lab, "newer ones have replaced both", |volume| are_ahead(volume) == [false; 2]);
+}
+
+#[test]
+fn each_schedule_keeps_its_own_snapshots_and_a_backup_reads_those_of_a_group() {
+    let (lab, _) = lab_with_volume(Rules::Pair);
+    lab.ok(2, "volume create log --size 2M --copies 3");
+    lab.fill("log", 5);
+    let names = |volume: &str, prefix: &str| -> Vec<String> {
+        let volume = lab.volume(volume).unwrap();
+        items(&volume["snapshots"])
+            .filter_map(|it| it["name"].as_str()?.strip_prefix(prefix))
+            .map(str::to_owned)
+            .collect()
+    };
+    let schedules = ["data snapshot --name both --with log --keep 2", "log snapshot --keep 1"];
+    schedules.iter().for_each(|it| drop(lab.ok(2, &format!("schedule create {it} --every 1s"))));
+    let mut seen = BTreeSet::new();
+    wait_for_volume(&lab, "four group snapshots have been taken", |_| {
+        seen.extend(names("data", "auto-both-"));
+        seen.len() >= 4
+    });
+    schedules.iter().for_each(|it| drop(lab.ok(2, &format!("schedule create {it} --every 1d"))));
+    until("the last runs have ended", WAIT_TIMEOUT, || {
+        let found = (names("data", "auto-both-"), names("log", "auto-both-"), names("log", "auto-2"));
+        let is_idle = !lab.ok(2, "schedule list --json").replace(' ', "").contains(r#""running-on":""#);
+        if is_idle && found.0.len() == 2 && found.0 == found.1 && found.2.len() == 1 {
+            Ok(())
+        } else {
+            Err(format!("{found:?}"))
+        }
+    });
+
+    lab.fill("log", 6);
+    let directory = lab.scratch().display();
+    lab.ok(2, &format!("schedule create log backup --every 1s --from-snapshot both --to {directory}"));
+    lab.wait_for_output(2, "timeline -1", "backup of log finished");
+    lab.wait_for_output(lab.primary("log"), &format!("restore --yes log {directory}"), "log was restored");
+    assert_eq!(lab.size_and_fill("log").1, 5);
+}
+
+/// Keeps a file system frozen.
+struct Frozen<'a>(&'a FileSystem);
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        let _ = tool("fsfreeze").arg("--unfreeze").arg(self.0.path()).status();
+    }
+}
+
+#[test]
+fn backup_to_a_hung_target_fails_while_the_other_schedules_continue() {
+    let target = FileSystem::mount("mkfs.ext4", 32 << 20);
+    let (lab, _) = lab_with_volume(Rules::Pair);
+    let create = "schedule create data backup --every 1s --keep 2";
+    lab.ok(2, &format!("{create} --stall-timeout 3s --to {}", target.path().display()));
+    let frozen = Frozen(&target);
+    run(tool("fsfreeze").arg("--freeze").arg(target.path()));
+    lab.ok(2, &format!("{create} --name other --to {}", lab.scratch().display()));
+    lab.ok(2, "schedule create data snapshot --every 1s --keep 1");
+    lab.wait_for_output(2, "timeline -1", "no progress for 3 seconds");
+    lab.wait_for_output(2, "schedule list", "an earlier backup still hangs");
+    let now = Some(shimai::io::clock::time_of_day().as_secs());
+    let has_succeeded = |volume: &Value, job| schedule(volume, job)["last-success"].as_u64() > now;
+    wait_for_volume(&lab, "the others succeed", |it| {
+        has_succeeded(it, "snapshot") && has_succeeded(it, "backup:other")
+    });
+    drop(frozen);
+    lab.ok(2, "schedule create data backup --stall-timeout 5m");
+    wait_for_volume(&lab, "the backup succeeds again", |volume| has_succeeded(volume, "backup"));
 }
 
 #[test]

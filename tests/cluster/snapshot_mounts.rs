@@ -83,6 +83,43 @@ fn file_system_is_thawed_if_only_the_process_that_holds_the_freeze_is_killed() {
 }
 
 #[test]
+fn volume_that_cannot_be_frozen_fails_its_group_and_the_other_volume_resumes() {
+    let cluster = Machines::new();
+    cluster.sh(2, CREATE);
+    cluster.sh(2, "shimai volume create log --size 32M --nodes charlie --copies 1 --mount /srv/log");
+    let command = commands(section(GUIDE, "Several volumes at one instant")).into_iter().next().unwrap();
+    // The helper blocks when it writes its marker.
+    cluster.sh(2, "mkdir -p /run/shimai/frozen; mkfifo /run/shimai/frozen/log");
+    let error = cluster.try_sh(2, &command).unwrap_err();
+    assert!(error.contains("log did not become ready"), "{error}");
+    cluster.sh(cluster.mounted(), "echo new >/srv/data/file; sync /srv/data/file");
+    cluster.sh(2, "! shimai snapshot list | grep log");
+    cluster.sh(2, "timeout 5 cat /run/shimai/frozen/log || true; rm -f /run/shimai/frozen/log");
+    cluster.wait(2, &command);
+}
+
+#[test]
+fn backup_on_either_node_has_the_cached_files_and_refuses_an_unmounted_target() {
+    let cluster = Machines::new();
+    cluster.sh(2, CREATE);
+    let (primary, backup) = (cluster.mounted(), "shimai backup data /srv/backups");
+    for side in [0, 1] {
+        cluster.sh(primary, &format!("echo for-{side} >/srv/data/file"));
+        cluster.sh(side, &format!("mkdir /srv/backups; mount -t tmpfs none /srv/backups; {backup}"));
+        cluster.sh(side, "qemu-img convert -O raw /srv/backups/data/000001/volume-0.qcow2 /srv/image");
+        cluster.sh(side, &format!("debugfs -R 'cat /file' /srv/image | grep for-{side}; umount /srv/backups"));
+        assert!(cluster.try_sh(side, backup).unwrap_err().contains("/srv/backups is not mounted"));
+        cluster.sh(side, "mkdir /srv/other; mount -t tmpfs none /srv/other");
+    }
+    cluster.sh(2, "shimai schedule create data backup --every 1d --to /srv/other");
+    (0..2).for_each(|side| drop(cluster.sh(side, "umount /srv/other")));
+    cluster.sh(2, "shimai schedule create data backup --every 1s");
+    cluster.wait(2, "shimai schedule list | grep '/srv/other is not mounted'");
+    (0..2).for_each(|side| assert_eq!(cluster.sh(side, "find /srv/backups /srv/other -mindepth 1"), ""));
+    cluster.sh(0, &format!("touch /srv/backups/.shimai-not-a-mount; {backup}"));
+}
+
+#[test]
 fn postgresql_keeps_its_rows_through_snapshot_rollback_grow_and_failover() {
     const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
     find("psql");

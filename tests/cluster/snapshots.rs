@@ -12,6 +12,7 @@ use shimai::io::reflink;
 use std::fs;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{TryRecvError, channel};
 use tempfile::TempDir;
 
 const CREATE: &str = "volume create data --size 4M --nodes alpha,bravo";
@@ -117,6 +118,41 @@ fn reflinked_snapshot_is_the_same_instant_on_both_nodes_and_shares_its_blocks(ru
     lab.ok(CLIENT, "snapshot create data last");
     let is_shared = |path: &Path| run(tool("xfs_io").args(["-r", "-c", "fiemap -v"]).arg(path)).contains("0x200");
     assert!(lab.copies("data").iter().all(|path| is_shared(path)), "no extent has FIEMAP_EXTENT_SHARED");
+}
+
+#[test]
+fn snapshot_of_volumes_on_different_primaries_keeps_the_order_of_dependent_writes() {
+    let lab = VolumeLab::new();
+    lab.ok(CLIENT, CREATE);
+    lab.ok(CLIENT, "volume create log --size 2M --copies 3");
+    lab.wait_until_idle();
+    lab.ok(CLIENT, "volume move log charlie");
+    lab.wait_until_idle();
+    let mut clients = ["log", "data"].map(|name| lab.open(lab.primary(name), name));
+    let (stop, stopped) = channel::<()>();
+    let writer = std::thread::spawn(move || {
+        for number in (1u64..).take_while(|_| stopped.try_recv() == Err(TryRecvError::Empty)) {
+            clients.iter_mut().for_each(|client| client.write(0, &number.to_le_bytes().repeat(512)).unwrap());
+        }
+    });
+    let mut latest = 0;
+    for name in ["one", "two", "three", "four"] {
+        lab.ok(CLIENT, &format!("snapshot create data {name} --with log"));
+        let read = |side, volume| latest_write(&lab.open(side, &format!("{volume}@{name}")).read(0, 4096).unwrap());
+        let (data, log) = ([0, 1].map(|side| read(side, "data")), [0, 1, 2].map(|side| read(side, "log")));
+        latest = data[0];
+        assert!(data == [latest; 2] && [[latest; 3], [latest + 1; 3]].contains(&log), "{data:?} {log:?}");
+    }
+    drop(stop);
+    writer.join().unwrap();
+    assert!(latest > 0);
+
+    lab.ok(CLIENT, "snapshot create data one --with log --if-not-exists");
+    lab.ok(CLIENT, "snapshot create log alone");
+    for line in ["snapshot create data alone --with log", "snapshot create log alone --with data --if-not-exists"] {
+        assert!(lab.refused(CLIENT, line).contains("log@alone already exists"));
+    }
+    assert!(sides_with(&lab, "alone").is_empty());
 }
 
 fn fragmented_volume_is_cloned_in_ranges_while_a_client_writes(rules: Rules) {

@@ -99,6 +99,13 @@ fn assert_copy_catches_up(site: &mut Site, volume: &Value) {
 }
 
 #[test]
+fn named_schedules_and_snapshot_groups_keep_their_stored_form() {
+    let stored: Value = serde_json::from_str(include_str!("fixtures/named-schedules.json")).unwrap();
+    let volume: shimai::cluster::catalog::Volume = serde_json::from_value(stored.clone()).unwrap();
+    assert_eq!(first_loss(&stored, &serde_json::to_value(volume).unwrap()), None);
+}
+
+#[test]
 fn exports_keep_their_stored_form_and_are_absent_while_unused() {
     let (stored, mut volume) =
         (include_str!("fixtures/exports.json").trim(), shimai::cluster::catalog::Volume::default());

@@ -82,7 +82,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/res-files.md", 3),
     ("docs/guide/services.md", 2),
     ("docs/guide/shared-storage.md", 12),
-    ("docs/guide/snapshots.md", 5),
+    ("docs/guide/snapshots.md", 6),
     ("docs/guide/split-brain.md", 2),
     ("docs/guide/troubleshooting.md", 3),
     ("docs/guide/virtual-machines.md", 1),
