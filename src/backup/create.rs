@@ -15,7 +15,8 @@ use super::pipeline::Pipeline;
 use super::qcow2::ImageLabel;
 use super::retention::Retention;
 use super::store::{PLAIN, directory_name, file_path};
-use super::{Daemon, Job, Location, Output};
+use super::watchdog::OpenCheckpoint;
+use super::{Daemon, Job, Location, Output, flush, mount_check};
 use crate::client::admin::run_manager_command;
 use crate::client::nbd::{Connection, ExportAddress};
 use crate::control::backup_record::{BackupSummary, Step};
@@ -32,8 +33,12 @@ use crate::nbd::client::ClientError;
 const LAST_BEGUN: &str = "last-begun";
 
 /// Takes a backup from the node of `daemon`. It blocks for as long as the directory does.
-pub(crate) fn take(daemon: &Daemon, job: &Job, report: &dyn Fn(Output)) -> Result<()> {
+pub(super) fn take(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &dyn Fn(Output)) -> Result<()> {
     let location = Location::parse(&job.directory)?;
+    if job.is_trial {
+        mount_check::check(daemon, &location)?;
+        return BackupDirectory::open(location)?.numbers().map(drop);
+    }
     let recipients = Vec::from_iter(BTreeSet::from_iter(job.recipients.clone()));
     check_recipients(&recipients)?;
     let status = daemon.status(&job.resource)?;
@@ -54,9 +59,10 @@ pub(crate) fn take(daemon: &Daemon, job: &Job, report: &dyn Fn(Output)) -> Resul
     );
     identity.description.name.clone_from(name);
     identity.description.snapshot.clone_from(&job.snapshot);
+    let _mounted = mount_check::check(daemon, &location.join(name))?;
     let mut backup_dir = BackupDirectory::open(location.join(name))?;
     backup_dir.store.lock(report).context(location.join(name))?;
-    let run = Run { daemon, report, keep: job.keep, recipients, identity, status, backup_dir };
+    let run = Run { daemon, report, job, open, recipients, identity, status, backup_dir };
     let checkpoint = run.take_backup(job.is_full)?;
     if let Some(keep) = job.keep {
         run.apply_retention(keep, checkpoint)?;
@@ -68,7 +74,8 @@ pub(crate) fn take(daemon: &Daemon, job: &Job, report: &dyn Fn(Output)) -> Resul
 struct Run<'a> {
     daemon: &'a Daemon,
     report: &'a dyn Fn(Output),
-    keep: Option<u32>,
+    job: &'a Job,
+    open: &'a OpenCheckpoint,
     recipients: Vec<String>,
     status: ResourceStatus,
     identity: DataIdentity,
@@ -108,8 +115,13 @@ impl Run<'_> {
         }
         let since = parent.map(|id| id.to_string());
 
-        let created =
-            self.checkpoints(Verb::CheckpointCreate, since)?.pop().context("the checkpoint no longer exists")?;
+        let created = match flush::create_checkpoint(daemon, self.job, since.clone(), self.report)? {
+            Some(created) => created,
+            None => {
+                self.checkpoints(Verb::CheckpointCreate, since)?.pop().context("the checkpoint no longer exists")?
+            }
+        };
+        self.open.replace(Some(created.name.clone()));
         let checkpoint = CheckpointId::parse(&created.name).context("the checkpoint has an invalid name")?;
         let origin = Origin::new(previous.map_or(checkpoint.0, |it| it.origin.series), identity);
         let recorded = backup_dir.store.write_note(LAST_BEGUN, &created.name);
@@ -136,6 +148,7 @@ impl Run<'_> {
             Some(cause) => anyhow!("no backup was made: {cause}"),
             None => error,
         });
+        self.open.replace(None);
         let obsolete = if written.is_ok() { last } else { Some(checkpoint) };
         let forget = obsolete.map(|id| (Verb::CheckpointForget, id.to_string()));
         for (verb, name) in [(Verb::CheckpointRelease, created.name)].into_iter().chain(forget) {
@@ -235,7 +248,7 @@ impl Run<'_> {
         let id = CheckpointId(chain.header.label.checkpoint);
         ensure!(known.contains(&id), "this node does not know what has changed since checkpoint {id}");
         // A chain can only be deleted whole, so it must end.
-        Ok(self.keep.is_none_or(|keep| number - chain.start + 1 < keep))
+        Ok(self.job.keep.is_none_or(|keep| number - chain.start + 1 < keep))
     }
 
     /// Deletes old backups after the one with this checkpoint was written. Fails if it finds a damaged one.

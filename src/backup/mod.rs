@@ -11,6 +11,7 @@ pub(crate) mod activity;
 mod create;
 mod directory;
 pub(crate) mod encryption;
+mod flush;
 pub(crate) mod fuzzing;
 mod header;
 mod image;
@@ -18,6 +19,7 @@ mod inventory;
 mod key_file;
 pub(crate) mod listing;
 mod location;
+mod mount_check;
 mod origin;
 mod pipeline;
 pub mod qcow2;
@@ -25,6 +27,7 @@ pub(crate) mod restore;
 mod retention;
 mod s3;
 mod store;
+mod watchdog;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -32,9 +35,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::create::take;
 pub(crate) use self::location::Location;
 pub(crate) use self::s3::settings::environment;
+pub(crate) use self::watchdog::take;
 use crate::client::admin::{collect_responses, run_manager_command};
 use crate::control::backup_record::{self, Step, StepReply};
 use crate::control::status::ResourceStatus;
@@ -58,6 +61,12 @@ pub(crate) struct Job {
     /// The snapshot to read instead of the volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) snapshot: Option<String>,
+    /// How long the backup may make no progress. `None` means the default.
+    pub(crate) stall_seconds: Option<u64>,
+    /// Whether to wait for another backup of the resource instead of failing.
+    pub(crate) waits: bool,
+    /// Whether to check only that this node can reach the location.
+    pub(crate) is_trial: bool,
 }
 
 /// What a backup reports while it runs.
@@ -72,7 +81,7 @@ pub(crate) enum Output {
 }
 
 /// The daemon that runs the resource.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Daemon {
     pub(crate) socket: PathBuf,
     /// The timeout of each request.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
+use crate::cluster::catalog::parse_interval;
 use crate::control::{Request, Verb};
 
 const ENCRYPT_TO: &str = "added-encrypt-to";
@@ -15,6 +16,7 @@ const FORCE: &str = "added-force";
 const FULL: &str = "added-full";
 const JSON: &str = "added-json";
 const KEEP: &str = "added-keep";
+const STALL: &str = "added-stall-timeout";
 const WAIT: &str = "added-wait";
 
 /// A `--force` flag with this help.
@@ -71,6 +73,13 @@ pub(super) fn encrypt_to() -> Arg {
     Arg::new(ENCRYPT_TO).long("encrypt-to").value_name("KEY|FILE").action(ArgAction::Append).help(help)
 }
 
+/// Defines the `--stall-timeout` option of `backup`.
+pub(super) fn stall_timeout() -> Arg {
+    let help = "Fail a backup that makes no progress for this long; the default is 5m";
+    let parse = |text: &str| Some(parse_interval(text)?).filter(|it| *it >= 3).ok_or("expected at least 3 seconds");
+    Arg::new(STALL).long("stall-timeout").value_name("INTERVAL").value_parser(parse).help(help)
+}
+
 /// Defines the `--identity` option of `restore`.
 pub(super) fn identity() -> Arg {
     let help = "The file with the secret age key of an encrypted backup";
@@ -93,6 +102,7 @@ pub(super) struct AddedOptions {
     pub(super) full: bool,
     pub(super) json: bool,
     pub(super) keep_backups: Option<u32>,
+    pub(super) stall_seconds: Option<u64>,
     pub(super) encrypt_to: Vec<String>,
     pub(super) identity: Option<PathBuf>,
     pub(super) no_snapshot: bool,
@@ -127,6 +137,7 @@ impl FromArgMatches for AddedOptions {
             full: is_set(FULL),
             json: is_set(JSON),
             keep_backups,
+            stall_seconds: commands().find_map(|(_, it)| it.try_get_one::<u64>(STALL).ok()?.copied()),
         })
     }
 

@@ -73,7 +73,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("shimai pool create files --dir /srv/pool", "Keep disks as files in a directory on every node"),
     ("shimai pool create thin --lvm-thin vg0/thin --nodes alpha,bravo", "Use an LVM thin pool that two nodes have"),
     ("shimai schedule create data snapshot --every 1h --keep 24", "Keep the hourly snapshots of one day"),
-    ("shimai schedule create data backup --every 1d --keep 7 --to /mnt/backups", "Keep the daily backups of one week"),
+    ("shimai schedule create data backup --at 02:30 --keep 7 --to /mnt/backups", "Keep the daily backups of one week"),
     ("shimai operation list", "See which changes are running, and how the recent ones have ended"),
     ("shimai run-as-root", "Allow this node to mount volumes; run this on each node in turn"),
     ("shimai cluster init lab", "Create a cluster on the first node"),

@@ -12,7 +12,7 @@ pub(crate) const COMMAND: &str = "prepare-backup";
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum BackupRequest {
     /// Creates a checkpoint while the cluster's mount is frozen. With `waits`, a running backup ends first. The daemon sends
-    /// progress once a second, and then a [`FlushedCheckpoint`].
+    /// progress at once and every second, and then a [`FlushedCheckpoint`].
     Checkpoint { resource: String, since: Option<String>, waits: bool },
     /// Records the mount point of a backup directory. The reply lists all that this node has recorded.
     MountPoints { current: String },

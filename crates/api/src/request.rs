@@ -152,4 +152,6 @@ pub struct ForwardBackup {
     pub full: bool,
     /// How many backups to keep. The default is all.
     pub keep: Option<u32>,
+    /// How long the backup may make no progress. The default is 300.
+    pub stall_seconds: Option<u64>,
 }

@@ -26,6 +26,7 @@ pub use self::{BackupCommand as Backups, CheckpointCommand as Checkpoint, Checkp
 pub enum BackupCommand {
     /// Take a full or incremental backup of all volumes, preferably on the Secondary
     #[command(arg = super::added_options::keep_backups(), arg = super::added_options::encrypt_to())]
+    #[command(arg = super::added_options::stall_timeout())]
     Backup(Backup),
     /// Overwrite the volumes with a backup; run it on the Primary
     #[command(arg = super::added_options::force_restore())]

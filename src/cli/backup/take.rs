@@ -25,6 +25,8 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
         is_full: options.full,
         if_preferred: options.if_preferred,
         keep: common.added.keep_backups,
+        stall_seconds: common.added.stall_seconds,
+        ..Job::default()
     };
     let (daemon, printer) = (daemon(common), Printer::new("backup"));
     let has_data =
@@ -32,7 +34,7 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     if !has_data && !job.if_preferred && job.snapshot.is_none() && on_primary(common, &job, &printer)? {
         return Ok(0);
     }
-    take(&daemon, &job, &|output| printer.print(output)).map(|()| 0)
+    take(&daemon, &job, |_| Ok(()), &|output| printer.print(output)).map(|()| 0)
 }
 
 /// Has the Primary take the backup. Returns false if the daemon does not forward it.
@@ -47,6 +49,7 @@ fn on_primary(common: &Common, job: &Job, printer: &Printer) -> Result<bool> {
         directory,
         full: job.is_full,
         keep: job.keep,
+        stall_seconds: job.stall_seconds,
         recipients: job.recipients.clone()
     }));
     let reply = storage::call(&common.socket(), &request, common.deadline(true), &mut |progress| {

@@ -31,6 +31,7 @@ use crate::api::view::{StorageView, VolumeView};
 use crate::api::{
     self, Action, ApiError, Client, ClientError, ErrorKind, OperationQuery, Reply, Request, Selection, Watch, build,
 };
+use crate::backup::encryption::read_recipients;
 use crate::cluster::catalog::StorageCommand;
 use crate::watch::storage_query;
 
@@ -54,7 +55,17 @@ pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> u8 {
     if let StorageArguments::Backups { location, format } = command {
         return backups::list(location, *format);
     }
-    let invocation = request::invocation(command.clone(), common.added.force);
+    let mut resolved = command.clone();
+    if let StorageArguments::Schedule(arguments::ScheduleArguments::Create { recipients, .. }) = &mut resolved {
+        match recipients.iter().map(|it| read_recipients(it)).collect::<anyhow::Result<Vec<_>>>() {
+            Ok(keys) => *recipients = keys.concat(),
+            Err(error) => {
+                let format = request::invocation(resolved, false).format;
+                return output::print_error(&ApiError::new(ErrorKind::Invalid, format!("{error:#}")), format);
+            }
+        }
+    }
+    let invocation = request::invocation(resolved, common.added.force);
     if let StorageArguments::Volume(VolumeArguments::Create { backup, .. }) = command
         && backup.from_backup.is_some()
     {

@@ -100,7 +100,7 @@ fn dispatch(
         R::Definition(name) => on_thread(move || call.answer(volume_definitions::reply(&node, &name))),
         R::PoolUsage(pool) => on_thread(move || reply(call, pools::measure(&node, &pool).map_err(Into::into))),
         R::PoolSetup(setup) => on_thread(move || reply(call, setup.carry_out(&node).map_err(Into::into))),
-        R::BackupDirectory(path) => on_thread(move || reply(call, pools::check_writable(&path).map_err(Into::into))),
+        R::BackupDirectory(path) => in_task(async move { reply(call, schedules::check_directory(&node, path).await) }),
         R::CopyStatus(name) => in_task(async move {
             reply(
                 call,

@@ -41,12 +41,12 @@ pub(in crate::daemon) async fn perform(node: &Arc<Node>, json: &str, out: &Reply
             let since = since.as_deref().and_then(CheckpointId::parse);
             let mut work = Box::pin(create_checkpoint(node, &resource, since, waits));
             loop {
-                if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut work).await {
-                    break serde_json::to_string(&result?);
-                }
                 let sentence = "backup".into();
                 out.send(Response::Progress { sentence, percent: None, rate_bytes_per_s: None, seconds_left: None })
                     .await;
+                if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut work).await {
+                    break serde_json::to_string(&result?);
+                }
             }
         }
         BackupRequest::MountPoints { current } => {

@@ -9,15 +9,16 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::{ExitCode, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 use super::node::Node;
 use super::pools::check_writable;
-use crate::backup::{self, Daemon, Job, Output};
+use crate::backup::{self, Daemon, Job, Location, Output};
 use crate::cluster::catalog::CatalogError;
 use crate::control::Response;
 use crate::daemon::host::error::RequestError;
@@ -30,10 +31,12 @@ const WORKER_NAME: &str = "shimai-backup";
 /// Whether this program's `main` can be the child.
 static HAS_ENTRY_POINT: AtomicBool = AtomicBool::new(false);
 
-/// The time after which a backup is killed, so that one that hangs does not block its schedule forever.
+/// The time after which a backup is killed, even if it makes progress or waits for another one.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The timeout of the child's requests to the daemon.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a child that has reported a failure may take to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a backup has failed.
 #[derive(Debug, thiserror::Error)]
@@ -43,11 +46,19 @@ pub(in crate::daemon) enum BackupError {
     #[error(transparent)]
     Message(#[from] serde_json::Error),
     #[error("{message}")]
-    Reported { message: String },
+    Reported { message: String, kind: ErrorKind },
     #[error("the process for the backup has ended unexpectedly: {0}")]
     Died(ExitStatus),
     #[error("the backup did not finish within 7 days")]
     TimedOut,
+    #[error("an earlier backup still hangs in {}; check that storage", .0.display())]
+    StillHung(PathBuf),
+}
+
+impl BackupError {
+    pub(super) fn kind(&self) -> ErrorKind {
+        if let Self::Reported { kind, .. } = self { *kind } else { ErrorKind::Failed }
+    }
 }
 
 impl From<BackupError> for RequestError {
@@ -56,11 +67,23 @@ impl From<BackupError> for RequestError {
     }
 }
 
+/// The children that have failed and cannot exit, each with its location. Every further run there would add one.
+#[derive(Debug, Default)]
+pub(super) struct HungBackups(Mutex<Vec<(PathBuf, Child)>>);
+
+impl HungBackups {
+    fn remaining(&self) -> MutexGuard<'_, Vec<(PathBuf, Child)>> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain_mut(|(_, child)| matches!(child.try_wait(), Ok(None)));
+        all
+    }
+}
+
 /// One line of JSON from the child.
 #[derive(Serialize, Deserialize)]
 enum Line {
     Output(Output),
-    Failed(String),
+    Failed(String, ErrorKind),
     Done,
 }
 
@@ -70,6 +93,9 @@ pub(in crate::daemon) async fn take(node: &Node, job: &Job, out: &ReplySink) -> 
 }
 
 async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<String, BackupError> {
+    if node.hung_backups.remaining().iter().any(|(location, _)| *location == job.directory) {
+        return Err(BackupError::StillHung(job.directory.clone()));
+    }
     let daemon = Daemon { socket: node.run_dir().join("control.sock"), timeout: REQUEST_TIMEOUT };
     let mut command = Command::new(worker_program());
     command.arg0(WORKER_NAME).arg(serde_json::to_string(&(daemon, job))?).env_clear().envs(backup::environment());
@@ -88,7 +114,12 @@ async fn run_child(node: &Node, job: &Job, out: &ReplySink) -> Result<String, Ba
                 rate_bytes_per_s: None,
                 seconds_left: None,
             },
-            Line::Failed(message) => return Err(BackupError::Reported { message }),
+            Line::Failed(message, kind) => {
+                if tokio::time::timeout(EXIT_TIMEOUT, child.wait()).await.is_err() {
+                    node.hung_backups.remaining().push((job.directory.clone(), child));
+                }
+                return Err(BackupError::Reported { message, kind });
+            }
             Line::Done => return Ok(summary.join("; ")),
         };
         out.send(response).await;
@@ -121,18 +152,25 @@ fn run_worker(argument: &OsStr) -> ExitCode {
     };
     let work = || -> anyhow::Result<()> {
         let (daemon, job): (Daemon, Job) = serde_json::from_slice(argument.as_encoded_bytes())?;
-        // The backup would create a missing directory, although its file system may only be unmounted.
-        if let backup::Location::Directory(directory) = backup::Location::parse(&job.directory)? {
-            check_writable(&directory).map_err(CatalogError::from)?;
-        }
-        backup::take(&daemon, &job, &|output| send(Line::Output(output)))
+        backup::take(&daemon, &job, check_exists, &|output| send(Line::Output(output)))
     };
     let (line, exit) = match work() {
         Ok(()) => (Line::Done, ExitCode::SUCCESS),
-        Err(error) => (Line::Failed(format!("{error:#}")), ExitCode::FAILURE),
+        Err(error) => {
+            let kind = error.downcast_ref::<CatalogError>().map_or(ErrorKind::Failed, CatalogError::kind);
+            (Line::Failed(format!("{error:#}"), kind), ExitCode::FAILURE)
+        }
     };
     send(line);
     exit
+}
+
+/// The backup would create a missing directory, although its file system may only be unmounted.
+fn check_exists(location: &Location) -> anyhow::Result<()> {
+    if let Location::Directory(directory) = location {
+        check_writable(directory).map_err(CatalogError::from)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

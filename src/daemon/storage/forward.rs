@@ -73,7 +73,7 @@ pub(in crate::daemon) async fn take_backup(
     request: ForwardBackup,
     out: &ReplySink,
 ) -> Result<Change, CatalogError> {
-    let ForwardBackup { volume, directory, full, keep, recipients, .. } = request;
+    let ForwardBackup { volume, directory, full, keep, recipients, stall_seconds, .. } = request;
     if !directory.starts_with('/') && !directory.starts_with("s3://") || keep == Some(0) {
         return Err(CatalogError::usage("a backup needs an absolute directory, and must keep at least one backup"));
     }
@@ -83,6 +83,7 @@ pub(in crate::daemon) async fn take_backup(
         is_full: full,
         keep,
         recipients,
+        stall_seconds,
         ..backup::Job::default()
     });
     let Some(primary) = other_primary(node, &volume, &job) else { return Ok(Change::default()) };

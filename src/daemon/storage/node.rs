@@ -11,6 +11,7 @@ use crate::daemon::storage::volumes::LocalVolumes;
 pub(in crate::daemon) struct Node {
     below: Arc<devices::node::Node>,
     pub(super) backup_requests: super::backup_requests::BackupRequests,
+    pub(super) hung_backups: super::backups::HungBackups,
     pub(super) export_ports: super::export_port::ExportPorts,
     pub(in crate::daemon) snapshots: super::snapshots::Snapshots,
     pub(in crate::daemon) pool_usage: super::pools::UsageCache,
@@ -30,6 +31,7 @@ impl Node {
         Self {
             below: Arc::new(below),
             backup_requests: super::backup_requests::BackupRequests::default(),
+            hung_backups: super::backups::HungBackups::default(),
             export_ports: super::export_port::ExportPorts::default(),
             snapshots: super::snapshots::Snapshots::default(),
             pool_usage: super::pools::UsageCache::default(),

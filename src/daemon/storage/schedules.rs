@@ -20,8 +20,8 @@ use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
 use crate::control::{Request, Verb};
 use crate::daemon::host::error::RequestError;
-use crate::daemon::host::member_calls;
 use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::host::{member_calls, membership};
 use crate::daemon::resources::differences::{self, Subcommand};
 use crate::io::clock;
 use crate::io::task::boxed;
@@ -29,7 +29,9 @@ use crate::manager::Manager;
 
 /// The topic of the member call that checks a backup directory.
 pub(in crate::daemon) const TOPIC: &str = "backup-directory";
-const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the check of a location may make no progress.
+const CHECK_STALL_SECONDS: u64 = 15;
 /// The longest sleep while a job is waiting, so that a step of the wall clock is noticed.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 /// The delay before a failed transaction is repeated.
@@ -55,6 +57,13 @@ pub(in crate::daemon) async fn check_directory_on_copies(
         })?;
     }
     Ok(())
+}
+
+/// This node's part of [`check_directory_on_copies`].
+pub(in crate::daemon) async fn check_directory(node: &Node, directory: PathBuf) -> Result<(), CatalogError> {
+    let job = Job { directory, is_trial: true, stall_seconds: Some(CHECK_STALL_SECONDS), ..Job::default() };
+    let checked = super::backups::take(node, &job, &ReplySink::discarding()).await;
+    checked.map(drop).map_err(|error| CatalogError::new(error.to_string()).with_kind(error.kind()))
 }
 
 /// Claims and runs the jobs that are due on this node, until the manager stops.
@@ -156,7 +165,28 @@ async fn verify(node: &Node, volume: &str) -> Result<String, RequestError> {
 
 /// Takes a scheduled backup, and returns its summary.
 async fn take_backup(node: &Node, volume: &str, schedule: &Schedule) -> Result<String, RequestError> {
-    let directory = PathBuf::from(schedule.directory.clone().unwrap_or_default());
-    let job = Job { resource: volume.to_owned(), directory, keep: schedule.keep, ..Job::default() };
+    let job = Job {
+        resource: volume.to_owned(),
+        directory: schedule.directory.clone().unwrap_or_default().into(),
+        keep: schedule.keep,
+        recipients: schedule.recipients.clone(),
+        snapshot: source_snapshot(node, volume, schedule).await?,
+        stall_seconds: schedule.stall_seconds,
+        waits: true,
+        ..Job::default()
+    };
     Ok(super::backups::take(node, &job, &ReplySink::discarding()).await?)
+}
+
+/// The name of the snapshot that a claimed backup reads, once this node exports it.
+async fn source_snapshot(node: &Node, volume: &str, schedule: &Schedule) -> Result<Option<String>, RequestError> {
+    let Some(source) = &schedule.from_snapshot else { return Ok(None) };
+    let manager = membership::manager(node).await?;
+    super::snapshots::update_exports(&manager, node.name(), volume).await;
+    let state = manager.consensus().latest();
+    let found = state.catalog().volume(volume)?.snapshots.iter().find(|(_, it)| Some(it.id) == schedule.snapshot_id);
+    let missing = || {
+        CatalogError::new(format!("the snapshot schedule {source}, or its newest snapshot of {volume}, was deleted"))
+    };
+    Ok(Some(found.ok_or_else(missing)?.0.clone()))
 }

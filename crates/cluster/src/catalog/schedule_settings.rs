@@ -2,8 +2,6 @@
 //!
 //! Not here: whether a backup location or a recipient is usable, which the daemon checks first.
 
-use std::path::Path;
-
 use super::schedules::{DAY_SECONDS, covered, snapshot_schedules_of, source_schedule};
 use super::snapshot_groups::check_group;
 use super::{Catalog, CatalogError, Edit, JobKind, Schedule, ScheduleId, check_name, parse_time_of_day};
@@ -21,8 +19,6 @@ const BACKUPS_KEPT_MAX: u32 = 1000;
 const SCHEDULES_MAX: usize = 6;
 /// The longest name of a schedule. It is a part of the names of its snapshots.
 const NAME_BYTES_MAX: usize = 32;
-/// The most recipients of one schedule. Every change of the volume sends them through the log.
-const RECIPIENTS_MAX: usize = 16;
 /// The shortest `--stall-timeout`. A backup reports its progress once a second.
 const STALL_SECONDS_MIN: u64 = 3;
 
@@ -169,6 +165,10 @@ fn is_url(location: &str) -> bool {
     location.starts_with("s3://")
 }
 
+fn components(location: &str) -> impl Iterator<Item = &str> {
+    location.split('/').filter(|it| !["", "."].contains(it))
+}
+
 fn has_backup_options(schedule: &Schedule) -> bool {
     !schedule.recipients.is_empty() || schedule.stall_seconds.is_some() || schedule.from_snapshot.is_some()
 }
@@ -186,8 +186,6 @@ fn check_settings(id: &ScheduleId, schedule: &Schedule) -> Result<(), CatalogErr
         refuse("--with applies only to snapshots; back up each volume with --from-snapshot")
     } else if id.job != JobKind::Backup && has_backup_options(schedule) {
         refuse("--encrypt-to, --from-snapshot and --stall-timeout apply only to backups")
-    } else if schedule.recipients.len() > RECIPIENTS_MAX {
-        refuse(&format!("--encrypt-to can be given at most {RECIPIENTS_MAX} times"))
     } else if schedule.stall_seconds.is_some_and(|it| it < STALL_SECONDS_MIN) {
         refuse(&format!("--stall-timeout must be at least {STALL_SECONDS_MIN} seconds"))
     } else {
@@ -206,8 +204,9 @@ fn check_beside_others(catalog: &Catalog, volume: &str, id: &ScheduleId, new: &S
         );
     }
     if let Some(location) = &new.directory
-        && let Some((other, _)) =
-            others.iter().find(|(_, it)| it.directory.as_deref().map(Path::new) == Some(Path::new(location)))
+        && let Some((other, _)) = others
+            .iter()
+            .find(|(_, it)| it.directory.as_deref().is_some_and(|it| components(it).eq(components(location))))
     {
         return refuse(
             ErrorKind::Conflict,

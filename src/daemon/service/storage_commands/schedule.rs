@@ -4,6 +4,8 @@ use super::context::Context;
 use crate::api::action::{DeleteSchedule, SetSchedule};
 use crate::api::view::Job;
 use crate::api::{Note, build};
+use crate::backup::Location;
+use crate::backup::encryption::check_recipients;
 use crate::cluster::catalog::{self, CatalogError, Edit, Goal, ScheduleId, ScheduleSettings};
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
@@ -16,6 +18,10 @@ pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSc
     let SetSchedule {
         volume, every_seconds, at, keep, directory, with, recipients, stall_seconds, from_snapshot, ..
     } = request.clone();
+    // These checks keep passwords and secret keys out of the cluster log.
+    let location = directory.map(|it| Location::parse(it.as_ref())).transpose();
+    let directory = location.map_err(|error| CatalogError::usage(error.to_string()))?.map(|it| it.to_string());
+    check_recipients(&recipients).map_err(|error| CatalogError::usage(error.to_string()))?;
     let settings =
         build!(ScheduleSettings { every_seconds, at, keep, directory, with, recipients, stall_seconds, from_snapshot });
     let id = id(request.job, request.name.as_deref());
@@ -26,7 +32,12 @@ pub(super) async fn set(context: &Context, state: &ClusterState, request: &SetSc
     // Bad input is refused before any node is asked.
     plan(&mut Edit::new(state, Timestamp::default(), 0))?;
     if let Some(directory) = &settings.directory {
-        check_directory_on_copies(&*context.manager().await?, &volume, directory).await?;
+        let manager = context.manager().await?;
+        // A member before 0.3.0 would take a URL for a path.
+        if !directory.starts_with('/') {
+            manager.check_safety_level().await?;
+        }
+        check_directory_on_copies(&manager, &volume, directory).await?;
     }
     let (existed, schedule) = context.commit(Goal::Saved, plan).await?;
     let job = id.to_string();

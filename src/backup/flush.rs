@@ -1,0 +1,40 @@
+//! Creates the checkpoint of a backup so that it has all files of the cluster's mount.
+
+use anyhow::{Context, Result};
+
+use super::{Daemon, Job, Output, activity};
+use crate::client::admin::{manager_request, send_request};
+use crate::control::Response;
+use crate::control::backup::{BackupRequest, COMMAND, FlushedCheckpoint};
+use crate::control::checkpoint::CheckpointStatus;
+
+/// Returns `None` if the daemon does not know the request, as before 0.3.0.
+pub(super) fn create_checkpoint(
+    daemon: &Daemon,
+    job: &Job,
+    since: Option<String>,
+    report: &dyn Fn(Output),
+) -> Result<Option<CheckpointStatus>> {
+    let name = &job.resource;
+    let request =
+        serde_json::to_string(&BackupRequest::Checkpoint { resource: name.clone(), since, waits: job.waits })?;
+    let (mut replies, mut json, mut is_accepted) =
+        (send_request(&daemon.socket, manager_request([COMMAND, &request]), None)?, String::new(), false);
+    while let Some(response) = replies.next_response()? {
+        activity::record();
+        match (response.complaint(), response) {
+            (Some(complaint), _) if is_accepted => anyhow::bail!(complaint),
+            (Some(_), _) => return Ok(None),
+            (None, Response::Text(text)) => json.push_str(&text),
+            (None, _) => is_accepted = true,
+        }
+    }
+    let FlushedCheckpoint { created, flush_error } =
+        serde_json::from_str(&json).context("cannot decode shimaid's reply")?;
+    if let Some(why) = flush_error {
+        report(Output::Summary(format!(
+            "{name}: the backup may lack the latest files, because the mount was not flushed: {why}"
+        )));
+    }
+    created.context("the checkpoint no longer exists").map(Some)
+}

@@ -1,0 +1,70 @@
+//! Refuses a backup directory whose file system is not mounted. The backup would fill the disk below, and be hidden later.
+//!
+//! A path should be a mount point if `/etc/fstab` lists it, or if this node has seen a backup directory mounted there.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, bail};
+
+use super::{Daemon, Location};
+use crate::client::admin::run_manager_command;
+use crate::control::backup::{BackupRequest, COMMAND};
+
+/// The file with which an operator says that a directory is no longer a mount point.
+const OVERRIDE_FILE: &str = ".shimai-not-a-mount";
+
+/// Checks a location. While the returned directory is open, its file system cannot be unmounted.
+pub(super) fn check(daemon: &Daemon, location: &Location) -> Result<Option<File>> {
+    let Location::Directory(path) = location.clone().absolute() else { return Ok(None) };
+    let path = resolve(&path);
+    // This also triggers an automount.
+    let pin = path.ancestors().filter(|it| it.is_dir()).find_map(|it| File::open(it).ok());
+    let Some(mounted) = deepest(read_table("/proc/self/mounts"), &path) else { return Ok(pin) };
+    let request = serde_json::to_string(&BackupRequest::MountPoints { current: mounted.display().to_string() })?;
+    // A daemon before 0.3.0 refuses the request.
+    let reply = run_manager_command(&daemon.socket, [COMMAND, &request], Some(daemon.timeout))?.unwrap_or_default();
+    let recorded: Vec<PathBuf> = serde_json::from_str(&reply).unwrap_or_default();
+    let mut missing = [recorded, read_table("/etc/fstab")].concat();
+    missing.retain(|it| path.starts_with(it) && !mounted.starts_with(it) && !it.join(OVERRIDE_FILE).exists());
+    if let Some(missing) = deepest(missing, &path) {
+        let (missing, file) = (missing.display(), missing.join(OVERRIDE_FILE).display().to_string());
+        bail!("{missing} is not mounted; mount it, or create the file {file} to write backups to the disk below");
+    }
+    Ok(pin)
+}
+
+/// Follows the symbolic links in the part of an absolute path that exists.
+fn resolve(path: &Path) -> PathBuf {
+    let resolved = path.ancestors().find_map(|it| Some(it.canonicalize().ok()?.join(path.strip_prefix(it).ok()?)));
+    resolved.unwrap_or_else(|| path.into())
+}
+
+fn deepest(mount_points: Vec<PathBuf>, path: &Path) -> Option<PathBuf> {
+    mount_points.into_iter().filter(|it| path.starts_with(it)).max()
+}
+
+fn read_table(file: &str) -> Vec<PathBuf> {
+    mount_points(&String::from_utf8_lossy(&fs::read(file).unwrap_or_default()))
+}
+
+/// The mount points of a table in the format of `fstab`.
+fn mount_points(table: &str) -> Vec<PathBuf> {
+    let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let unescape = |field: &str| field.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\134", "\\").into();
+    lines.filter_map(|line| line.split_ascii_whitespace().nth(1)).map(unescape).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deepest_mount_point_above_a_path_is_found() {
+        let table =
+            "nas:/b\t/mnt/my\\040disk/ nfs\n/dev/a / ext4\n #/dev/c /srv xfs\n/dev/d none swap\n\n/dev/e /mnt xfs";
+        for (path, expected) in [("/mnt/my disk/data", "/mnt/my disk"), ("/mnt/my disks", "/mnt"), ("/srv/a", "/")] {
+            assert_eq!(deepest(mount_points(table), path.as_ref()), Some(expected.into()));
+        }
+    }
+}

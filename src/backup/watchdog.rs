@@ -1,0 +1,67 @@
+//! Fails a backup that makes no progress.
+//!
+//! A system call on a dead file system cannot be interrupted, so the backup runs on a thread that can be left behind.
+
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+
+use super::{Daemon, Job, Location, Output, activity, create};
+use crate::control::{Request, Verb};
+
+/// The default of `--stall-timeout`. It lets an NFS server restart.
+const STALL_SECONDS_DEFAULT: u64 = 300;
+
+/// The name of the checkpoint that a backup is reading.
+#[derive(Clone, Default)]
+pub(super) struct OpenCheckpoint(Arc<Mutex<Option<String>>>);
+
+impl OpenCheckpoint {
+    pub(super) fn replace(&self, name: Option<String>) -> Option<String> {
+        std::mem::replace(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), name)
+    }
+}
+
+/// Takes a backup from the node of `daemon`, if `check` accepts its location. The process must exit after an error, because
+/// the backup's thread may still exist.
+pub(crate) fn take(
+    daemon: &Daemon,
+    job: &Job,
+    check: fn(&Location) -> Result<()>,
+    report: &dyn Fn(Output),
+) -> Result<()> {
+    let (location, open) = (Location::parse(&job.directory)?, OpenCheckpoint::default());
+    let (sender, outputs) = mpsc::channel();
+    let worker = std::thread::Builder::new().name("backup".into()).spawn({
+        let (daemon, job, location, open) = (daemon.clone(), job.clone(), location.clone(), open.clone());
+        move || check(&location).and_then(|()| create::take(&daemon, &job, &open, &|output| drop(sender.send(output))))
+    })?;
+    let seconds = job.stall_seconds.unwrap_or(STALL_SECONDS_DEFAULT);
+    // Counting the waits ignores the time for which the process was stopped.
+    let (mut idle_seconds, mut count) = (0, activity::count());
+    while idle_seconds < seconds {
+        match outputs.recv_timeout(Duration::from_secs(1)) {
+            Ok(output) => report(output),
+            Err(RecvTimeoutError::Timeout) => idle_seconds += 1,
+            Err(RecvTimeoutError::Disconnected) => {
+                return worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            }
+        }
+        if count != activity::count() {
+            (idle_seconds, count) = (0, activity::count());
+        }
+    }
+    // The thread keeps its connection to the images, which would slow down writes and exclude other backups.
+    if let Some(name) = open.replace(None) {
+        for verb in [Verb::CheckpointRelease, Verb::CheckpointForget] {
+            let mut request = Request::new(verb, Some(&job.resource));
+            request.options.checkpoint = Some(name.clone());
+            let _ = daemon.send(request);
+        }
+    }
+    bail!(
+        "the backup to {location} has made no progress for {seconds} seconds; check that storage, or raise --stall-timeout"
+    )
+}
