@@ -8,6 +8,8 @@
 pub mod activity_log;
 mod backup;
 pub mod bitmap;
+#[doc(hidden)]
+pub mod checksums;
 pub mod cli;
 mod client;
 pub mod config;

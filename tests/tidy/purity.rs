@@ -14,6 +14,7 @@ const PURE: &[&str] = &[
     "control",
     "activity_log",
     "bitmap",
+    "checksums",
     "generation",
     "replica",
     "nbd",

@@ -310,6 +310,56 @@ pub enum Mutant {
     MonitorSeesRestart = 286,
     /// A change of the rules frees the grant while its holder has a lease.
     ChangeOfRulesFreesGrant = 287,
+    /// The record that opens a checksum region is not flushed.
+    OpenNotDurable = 300,
+    /// Data is written before its checksum region is open.
+    WriteBeforeOpen = 301,
+    /// A checksum region closes without a flush.
+    CloseBeforeDataFlush = 302,
+    /// A checksum region closes before its pages are written.
+    CloseBeforeTableFlush = 303,
+    /// A checksum region closes while a write is in flight.
+    CloseDuringWrite = 304,
+    /// Recovery keeps the checksums of an open region sure.
+    SureAfterCrash = 305,
+    /// After a crash, any data in an open region counts as good.
+    RecomputeAfterCrash = 306,
+    /// A hint that matches its block stays a hint.
+    HintsNeverUpgraded = 307,
+    /// A mismatch counts as damage without a second read under a lock.
+    NoSecondRead = 308,
+    /// A mismatch counts as damage without a check of the region's digest.
+    NoRegionDigest = 309,
+    /// A hint that differs is reported without a check of the region's digest.
+    NoDigestForHints = 310,
+    /// Damage is reported before its entry is durable.
+    BadNotDurable = 311,
+    /// A write over a bad block completes before its entry is durable.
+    LeaveBadLazily = 312,
+    /// A bad entry is replaced before the new data is durable.
+    LeaveBadBeforeData = 313,
+    /// A healing write is not made durable.
+    HealingWriteWithoutFua = 314,
+    /// A partial write does not check the rest of its block.
+    PartialWriteUnchecked = 315,
+    /// A bad block keeps its expected checksum through a partial write.
+    PartialWriteKeepsCrc = 316,
+    /// A trim keeps the old checksums.
+    TrimKeepsEntries = 317,
+    /// Zeroes extend a blank region before they are durable.
+    UnflushedZeroesAreSure = 318,
+    /// A hole is reported although the table expects data.
+    HoleIsTrusted = 319,
+    /// The checksum regions stay open for a snapshot.
+    SnapshotStaysOpen = 320,
+    /// A page that changes while the table moves is written only to the old place.
+    GrowDropsChange = 321,
+    /// A `checksum-disk` is trusted without its seal.
+    RestoredTableIsTrusted = 322,
+    /// Checksums stay sure after a failed write.
+    SureAfterFailedWrite = 323,
+    /// Checksums stay sure after a failed flush.
+    SureAfterFailedFlush = 324,
     /// A stale copy that matches a hint overwrites the block.
     HintHealsFromAnyCopy = 340,
     /// A damaged block is healed from a copy for which it is marked.

@@ -1,0 +1,78 @@
+//! What the table knows about one block.
+
+use crate::model::units::BLOCK_BYTES;
+
+/// The checksum of a block of zeroes.
+pub const ZERO_CRC: u32 = 0x98F9_4189;
+
+/// The checksum of one block. A short block is padded with zeroes.
+#[must_use]
+#[inline]
+pub fn block_crc(block: &[u8]) -> u32 {
+    static ZEROES: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
+    let crc = crc32c::crc32c(block);
+    if block.len() < ZEROES.len() { crc32c::crc32c_append(crc, &ZEROES[block.len()..]) } else { crc }
+}
+
+/// The table's entry for one block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Entry {
+    /// The block has no checksum.
+    Unknown,
+    /// The checksum from before a crash. An interrupted write may have changed the block.
+    Hint(u32),
+    /// The checksum that the block must have.
+    Sure(u32),
+    /// The block is damaged. Holds the checksum of the right data, or 0 if that is not known.
+    Bad(u32),
+}
+
+/// The result of checking a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The block matches its checksum.
+    Good,
+    /// This disk alone cannot decide whether the block is right.
+    Unverified,
+    /// The block must not be used.
+    Damaged,
+}
+
+impl Entry {
+    /// The verdict for data with this checksum.
+    #[must_use]
+    pub fn verdict(self, crc: u32) -> Verdict {
+        match self {
+            Self::Sure(expected) | Self::Hint(expected) if expected == crc => Verdict::Good,
+            Self::Unknown | Self::Hint(_) => Verdict::Unverified,
+            Self::Sure(_) | Self::Bad(_) => Verdict::Damaged,
+        }
+    }
+
+    /// True if a hole at this block may be skipped unread. A lost write can look like a hole.
+    #[must_use]
+    pub fn allows_hole(self) -> bool {
+        matches!(self, Self::Unknown | Self::Sure(ZERO_CRC) | Self::Hint(ZERO_CRC))
+    }
+
+    /// True if the block is known to be damaged.
+    #[must_use]
+    pub fn is_bad(self) -> bool {
+        matches!(self, Self::Bad(_))
+    }
+
+    /// The entry of a block that may have been written since the entry was stored (rule 4).
+    pub(in crate::checksums) fn after_crash(self) -> Self {
+        if let Self::Sure(crc) = self { Self::Hint(crc) } else { self }
+    }
+
+    /// The entry of a block whose region has lost a table write (rule 5).
+    pub(in crate::checksums) fn after_table_damage(self) -> Self {
+        if self.is_bad() { self } else { Self::Unknown }
+    }
+
+    /// The entry of block `index` in a region that has no table, and begins with `zero_blocks` blocks of zeroes.
+    pub(in crate::checksums) fn blank(index: u64, zero_blocks: u16) -> Self {
+        if index < u64::from(zero_blocks) { Self::Sure(ZERO_CRC) } else { Self::Unknown }
+    }
+}

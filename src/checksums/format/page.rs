@@ -1,0 +1,150 @@
+//! A page of the table. Each of its sectors has 112 CRCs, and then their states in 2 bits each, lowest bits first.
+
+use std::ops::Range;
+
+use bytes::Buf;
+
+use super::anchor::Anchor;
+use super::entry::Entry;
+use super::{PAGE_BYTES, PAGE_SECTORS, SECTOR_BYTES, valid_sector, write_trailer};
+
+pub(super) const SECTOR_ENTRIES: usize = 112;
+const STATES: Range<usize> = SECTOR_ENTRIES * 4..SECTOR_ENTRIES * 4 + SECTOR_ENTRIES / 4;
+
+const UNKNOWN: u8 = 0;
+const HINT: u8 = 1;
+const SURE: u8 = 2;
+const BAD: u8 = 3;
+
+/// A page in memory, in its stored form.
+#[derive(Debug)]
+pub(in crate::checksums) struct Page {
+    bytes: Box<[u8; PAGE_BYTES]>,
+    blocks: Range<u64>,
+    sector_blocks: u32,
+    /// The page's share of its region's digest, as last read or encoded.
+    pub(in crate::checksums) digest: u32,
+}
+
+impl Page {
+    /// Decodes page `number`, and returns whether all its sectors are valid. The other sectors get the entries of a blank
+    /// region with `zero_blocks`.
+    pub(in crate::checksums) fn decode(anchor: &Anchor, number: u64, bytes: &[u8], zero_blocks: u16) -> (Self, bool) {
+        let geometry = anchor.geometry;
+        let (blocks, sector_blocks) = (geometry.blocks_of_page(number), u32::from(geometry.sector_blocks));
+        let region_start = geometry.region_of_page(number) * geometry.region_blocks();
+        let (mut page, mut is_valid) =
+            (Self { bytes: Box::new([0; PAGE_BYTES]), blocks, sector_blocks, digest: 0 }, true);
+        for (index, sector_number) in sector_numbers(number).enumerate() {
+            if let Some((sector, crc)) = valid_sector(bytes, index, anchor.id, sector_number) {
+                page.bytes[index * SECTOR_BYTES..][..SECTOR_BYTES].copy_from_slice(sector);
+                page.digest = page.digest.wrapping_add(crc);
+            } else {
+                let blocks = sector_number * u64::from(sector_blocks)..(sector_number + 1) * u64::from(sector_blocks);
+                page.update(&blocks, |block, _| Entry::blank(block - region_start, zero_blocks));
+                is_valid = false;
+            }
+        }
+        (page, is_valid)
+    }
+
+    /// Decodes the pages of a region, and returns the digest of their valid sectors.
+    pub(in crate::checksums) fn decode_region(
+        anchor: &Anchor,
+        region: u64,
+        bytes: &[u8],
+        zero_blocks: u16,
+    ) -> (Vec<Self>, u32) {
+        let (mut pages, mut digest, mut stored) = (Vec::new(), 0_u32, bytes.chunks(PAGE_BYTES));
+        for number in anchor.geometry.pages_of_region(region) {
+            let (page, _) = Self::decode(anchor, number, stored.next().unwrap_or_default(), zero_blocks);
+            digest = digest.wrapping_add(page.digest);
+            pages.push(page);
+        }
+        (pages, digest)
+    }
+
+    /// Returns the bytes to store as page `number` of table `id`, and updates `digest`.
+    pub(in crate::checksums) fn encode(&mut self, id: u64, number: u64) -> &[u8] {
+        let sectors = self.bytes.chunks_exact_mut(SECTOR_BYTES).zip(sector_numbers(number));
+        self.digest = sectors.map(|(sector, number)| write_trailer(sector, id, number)).fold(0, u32::wrapping_add);
+        &self.bytes[..]
+    }
+
+    /// Calls `visit` for each of `blocks` that this page covers.
+    #[inline]
+    pub(in crate::checksums) fn visit(&self, blocks: &Range<u64>, mut visit: impl FnMut(u64, Entry)) {
+        self.places(blocks).for_each(|(block, sector, index)| visit(block, get(&self.bytes[sector..], index)));
+    }
+
+    /// Replaces the entry of each of `blocks` that this page covers. Returns true if one has changed.
+    #[inline]
+    pub(in crate::checksums) fn update(
+        &mut self,
+        blocks: &Range<u64>,
+        mut new: impl FnMut(u64, Entry) -> Entry,
+    ) -> bool {
+        let mut has_changed = false;
+        for (block, sector, index) in self.places(blocks) {
+            let old = get(&self.bytes[sector..], index);
+            let new = new(block, old);
+            if new != old {
+                set(&mut self.bytes[sector..], index, new);
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
+    /// The blocks whose entries are bad.
+    pub(in crate::checksums) fn bad_blocks(&self) -> Vec<u64> {
+        let states = self.bytes.chunks_exact(SECTOR_BYTES).flat_map(|sector| &sector[STATES]);
+        let mut bad = Vec::new();
+        // Only `BAD` has both bits set.
+        if states.fold(0, |both, states| both | (states & (states >> 1))) & 0x55 != 0 {
+            self.visit(&self.blocks, |block, entry| bad.extend(entry.is_bad().then_some(block)));
+        }
+        bad
+    }
+
+    /// Each block with the offset of its sector and its index there.
+    #[inline]
+    fn places(&self, blocks: &Range<u64>) -> impl Iterator<Item = (u64, usize, usize)> + use<> {
+        let blocks = blocks.start.clamp(self.blocks.start, self.blocks.end)..blocks.end.min(self.blocks.end);
+        let (first, size) = ((blocks.start - self.blocks.start) as u32, self.sector_blocks);
+        let (mut sector, mut index) = (first / size, first % size);
+        blocks.map(move |block| {
+            let place = (block, sector as usize * SECTOR_BYTES, index as usize);
+            (sector, index) = if index + 1 == size { (sector + 1, 0) } else { (sector, index + 1) };
+            place
+        })
+    }
+}
+
+fn sector_numbers(page: u64) -> Range<u64> {
+    page * PAGE_SECTORS as u64..(page + 1) * PAGE_SECTORS as u64
+}
+
+#[inline]
+fn get(sector: &[u8], index: usize) -> Entry {
+    let crc = (&sector[index * 4..]).get_u32();
+    match (sector[STATES.start + index / 4] >> (index % 4 * 2)) & 3 {
+        HINT => Entry::Hint(crc),
+        SURE => Entry::Sure(crc),
+        BAD => Entry::Bad(crc),
+        _ => Entry::Unknown,
+    }
+}
+
+#[inline]
+fn set(sector: &mut [u8], index: usize, entry: Entry) {
+    let (state, crc) = match entry {
+        Entry::Unknown => (UNKNOWN, 0),
+        Entry::Hint(crc) => (HINT, crc),
+        Entry::Sure(crc) => (SURE, crc),
+        Entry::Bad(crc) => (BAD, crc),
+    };
+    sector[index * 4..][..4].copy_from_slice(&crc.to_be_bytes());
+    let (states, shift) = (&mut sector[STATES.start + index / 4], index % 4 * 2);
+    *states = (*states & !(3 << shift)) | (state << shift);
+}

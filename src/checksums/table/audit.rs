@@ -1,0 +1,130 @@
+//! Audits. An *audit* reads a region's whole table while none of its pages is being written. It recovers a region that
+//! was found open (rule 4), and checks the digest of any other (rule 5).
+
+use std::collections::{BTreeSet, VecDeque};
+
+use super::regions::Contents;
+use super::transfers::Purpose;
+use super::{Span, Table};
+use crate::checksums::Notice;
+use crate::checksums::format::page::Page;
+use crate::checksums::interface::{Io, Poll, Wait};
+use crate::model::mutants::Mutant;
+
+/// The most audits at a time. Each adds 256 KiB to the cache.
+const RUNNING_MAX: usize = 8;
+
+#[derive(Debug, Default)]
+pub(super) struct Audits {
+    /// The regions in any of the stages below.
+    all: BTreeSet<u64>,
+    queued: VecDeque<u64>,
+    /// The regions that wait for their page writes in flight.
+    draining: Vec<u64>,
+    reading: Vec<u64>,
+}
+
+impl Audits {
+    pub(super) fn includes(&self, region: u64) -> bool {
+        self.all.contains(&region)
+    }
+
+    pub(super) fn hold_writes(&self, region: u64) -> bool {
+        self.draining.contains(&region) || self.reading.contains(&region)
+    }
+}
+
+impl Table {
+    /// Succeeds if no entry of a fetched span can stem from a lost table write.
+    pub(in crate::checksums) fn verify(&mut self, span: &Span) -> Poll {
+        let mut result = Ok(());
+        for region in span.regions.clone().filter(|_| !Mutant::NoRegionDigest.active()) {
+            let is_verified = |page| self.cache.get(page).is_some_and(|slot| slot.is_verified);
+            if self.regions[region].contents != Contents::Blank && !self.pages_in(span, region).all(is_verified) {
+                self.request_audit(region);
+                result = Err(Wait::Table);
+            }
+        }
+        result
+    }
+
+    pub(in crate::checksums) fn request_audit(&mut self, region: u64) {
+        if self.regions[region].contents != Contents::Blank && self.audits.all.insert(region) {
+            self.audits.queued.push_back(region);
+            self.has_work = true;
+        }
+    }
+
+    pub(in crate::checksums) fn is_auditing(&self, region: u64) -> bool {
+        self.audits.includes(region)
+    }
+
+    /// Has the span's regions recovered, because a write to them has failed.
+    pub(in crate::checksums) fn distrust(&mut self, span: &Span) {
+        span.regions.clone().for_each(|region| self.distrust_region(region));
+    }
+
+    /// Has all open regions recovered, because any write since the last flush may be lost.
+    pub(in crate::checksums) fn on_flush_failed(&mut self) {
+        for region in self.regions.unclosed().collect::<Vec<_>>() {
+            self.distrust_region(region);
+        }
+        self.repeat_copies();
+    }
+
+    pub(super) fn distrust_region(&mut self, region: u64) {
+        self.regions[region].contents = Contents::Unrecovered;
+        self.regions.open(self.now, region);
+        let blocks = self.anchor.blocks_of_region(region);
+        match self.notices.back_mut() {
+            Some(Notice::Recovered(last)) if last.end == blocks.start => last.end = blocks.end,
+            _ => self.notices.push_back(Notice::Recovered(blocks)),
+        }
+    }
+
+    pub(super) fn start_audits(&mut self) {
+        let Audits { queued, draining, reading, .. } = &mut self.audits;
+        while !queued.is_empty() && draining.len() + reading.len() < RUNNING_MAX && self.cache.has_room() {
+            draining.extend(queued.pop_front());
+        }
+        let geometry = self.anchor.geometry;
+        let is_drained = |region: &mut u64| !geometry.pages_of_region(*region).any(|page| self.cache.is_writing(page));
+        for region in draining.extract_if(.., is_drained) {
+            reading.push(region);
+            self.transfers.start(Purpose::AuditRegion(region), Io::read(self.anchor.region_bytes(region)), None);
+        }
+    }
+
+    pub(super) fn on_region_read(&mut self, region: u64, bytes: &[u8]) {
+        self.audits.all.remove(&region);
+        self.audits.reading.retain(|other| *other != region);
+        let state = &mut self.regions[region];
+        let (pages, found) = Page::decode_region(&self.anchor, region, bytes, state.zero_blocks);
+        let is_recovery = std::mem::replace(&mut state.contents, Contents::Current) == Contents::Unrecovered;
+        // Pages that were never written count as 0 in both digests.
+        let mut is_intact = std::mem::replace(&mut state.digest, found) == found;
+        let numbers = self.anchor.geometry.pages_of_region(region);
+        for (number, stored) in numbers.clone().zip(pages) {
+            match &mut self.cache.slot(number).page {
+                Some(cached) => is_intact &= std::mem::replace(&mut cached.digest, stored.digest) == stored.digest,
+                None => self.insert_page(number, stored),
+            }
+            self.cache.slot(number).is_verified = true;
+        }
+        let blocks = self.anchor.blocks_of_region(region);
+        if is_recovery || !is_intact {
+            for number in numbers {
+                let page = self.cache.slot(number).page.as_mut().expect("all pages were just added");
+                page.update(&blocks, |_, entry| match is_recovery {
+                    true if Mutant::SureAfterCrash.active() => entry,
+                    true => entry.after_crash(),
+                    false => entry.after_table_damage(),
+                });
+                self.mark_dirty(region, number);
+            }
+        }
+        if !is_recovery && !is_intact {
+            self.notices.push_back(Notice::TableDamaged(blocks));
+        }
+    }
+}
