@@ -76,6 +76,7 @@ pub use automatic::AutomaticOptions;
 pub(crate) use connection::digests;
 pub use disk::checkpoints;
 pub(crate) use disk::store;
+pub(crate) use dispatch::checksums::ChecksumDriver;
 pub use lease::cluster_handshake::{Expectation, Precedence};
 pub use lease::in_sync_set::LostCopy;
 pub use lease::reply_gate::Grant;
@@ -211,7 +212,7 @@ impl Resource {
             Event::Request(request) => self.on_request(request),
             Event::Command { id, command } => self.on_command(id, command),
             Event::CommandGivenUp(id) => self.on_command_given_up(id),
-            Event::Disk { ticket, result } => self.on_disk(ticket, result),
+            Event::Disk { ticket, result } => self.on_disk(ticket, result, Vec::new()),
             Event::Stored { ticket, result } => self.on_stored(ticket, result.map_err(StoreError)),
             Event::SnapshotFound { volume, found } => self.volumes[VolumeIndex(volume)].snapshots.on_found(found),
             Event::SnapshotNumbersTaken { volume, last } => self.volumes[VolumeIndex(volume)].snapshots.skip_to(last),
@@ -267,6 +268,7 @@ impl Resource {
         }
         for volume in self.volumes.indices() {
             self.on_write_back_timer(volume);
+            self.volumes[volume].on_checksum_timer(self.out.now);
             self.on_peer_uuid_timer(volume);
         }
     }

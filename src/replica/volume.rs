@@ -152,7 +152,7 @@ impl Volume {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        earlier(self.backing.next_deadline(), self.generations.peer_uuid_deadline)
+        earlier(earlier(self.backing.next_deadline(), self.generations.peer_uuid_deadline), self.checksum_deadline())
     }
 
     /// Runs `then` once every bitmap page that is dirty now has been written.

@@ -1,5 +1,6 @@
 //! An attached backing device with its metadata in memory.
 
+use super::checksums::DiskChecksums;
 use super::detach::Closing;
 use super::metadata_move::Move;
 use super::metadata_writer::MetadataWriter;
@@ -23,6 +24,7 @@ pub(in crate::replica) struct Disk {
     pub(in crate::replica) slot_map: Option<SlotMap>,
     pub(in crate::replica) log: ActivityLog,
     pub(in crate::replica) writer: MetadataWriter,
+    pub(in crate::replica) checksums: DiskChecksums,
     /// True if the node crashed as Primary and the disks have not been resynced since.
     pub(in crate::replica) crashed_primary: bool,
     /// Grows with every attach: a pin in the activity log belongs to one incarnation of the disk.
@@ -43,7 +45,9 @@ pub(super) fn capacity(layout: &Layout, facts: &DeviceFacts) -> u64 {
 impl Disk {
     /// The largest device that this disk can hold now, in sectors. Added space counts only after a metadata move ends.
     pub(in crate::replica) fn capacity(&self) -> u64 {
-        self.writer.moving.as_deref().map_or_else(|| capacity(&self.layout, &self.facts), Move::capacity)
+        let before_metadata =
+            self.writer.moving.as_deref().map_or_else(|| capacity(&self.layout, &self.facts), Move::capacity);
+        before_metadata.min(self.checksums.capacity())
     }
 
     /// The number of activity log extents of the volume.

@@ -1,7 +1,7 @@
 //! Closes a healthy disk cleanly, and releases a closed or failed one.
 //!
 //! ```text
-//! wait for I/O ─▶ bitmap pages ─▶ log := empty ─▶ superblock (clean) ─▶ release
+//! wait for I/O ─▶ checksums ─▶ bitmap pages ─▶ log := empty ─▶ superblock (clean) ─▶ release
 //! ```
 //!
 //! The disk state is Failed throughout; `state::detach` sets it. Kernel DRBD can attach a cleanly closed disk without
@@ -35,6 +35,8 @@ pub(super) enum Closing {
 pub(in crate::replica) enum DetachStep {
     /// Nothing: a metadata move or the close is still running.
     Wait,
+    /// Close the regions of the checksum table.
+    CloseChecksums,
     /// Mark the unconfirmed writes out of sync, then call [`Disk::write_final_metadata`].
     Close,
     Release,
@@ -80,6 +82,9 @@ impl Disk {
                 self.cancel_unstarted_move();
                 if self.is_moving_metadata() {
                     return DetachStep::Wait;
+                }
+                if self.checksums.begin_close() {
+                    return DetachStep::CloseChecksums;
                 }
                 self.closing = Some(Closing::Writing);
                 DetachStep::Close

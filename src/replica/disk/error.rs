@@ -65,5 +65,6 @@ impl Disk {
         let extents: Vec<_> = self.log.named_extents().collect();
         self.mark_extents(extents);
         self.writer.may_have_lost_pages = true;
+        self.checksums.on_flush_failed();
     }
 }

@@ -6,7 +6,8 @@
 //!    `metadata_writer` has made a log record durable.
 //! 2. [`LocalDisk::submit`] gives it a ticket, under which its purpose ([`Pending`]) is kept until the completion
 //!    arrives. The undo snapshot may hold it back until the old data is saved.
-//! 3. [`LocalDisk::issue`] records its range in the checkpoints and emits `Action::Disk`.
+//! 3. [`LocalDisk::issue`] passes it through the checksum layer, if any, records its range in the checkpoints and
+//!    emits `Action::Disk`.
 //! 4. [`LocalDisk::complete`] accounts for the completion. `dispatch::services` passes the result on by its purpose.
 //! 5. [`Disk::unpin_extents`] lets its extents leave the log, once the peer has the write or its bits are set.
 //!
@@ -16,6 +17,7 @@ use std::ops::Range;
 
 use super::attached::Disk;
 use super::checkpoints::Checkpoints;
+use super::checksums::ChecksumTask;
 use super::slots::MemoryMarks;
 use super::store::Store;
 use crate::activity_log::{Begin, Mode};
@@ -85,6 +87,7 @@ pub(in crate::replica) enum Pending {
     SnapshotFlush(VolumeIndex, u64),
     /// A part of a read of a snapshot's image.
     UndoRead(UndoReadKey, SectorRange),
+    Checksums(VolumeIndex, ChecksumTask),
     /// An operation abandoned by `disk-timeout`. Its result is ignored, but the disk is not released until it
     /// completes.
     Abandoned(VolumeIndex),
@@ -149,6 +152,17 @@ impl LocalDisk<'_> {
         operation: DiskOperation,
     ) {
         let ticket = self.ticket(out.now, pending);
+        self.issue_or_hold(out, snapshots, ticket, operation);
+    }
+
+    #[inline]
+    pub(super) fn issue_or_hold(
+        &mut self,
+        out: &mut Output,
+        snapshots: &mut Snapshots,
+        ticket: Ticket,
+        operation: DiskOperation,
+    ) {
         if let Some(operation) = snapshots.hold_for_snapshot(ticket, operation) {
             self.issue(out, ticket, operation);
         } else {
@@ -164,10 +178,19 @@ impl LocalDisk<'_> {
         self.pending.insert(Ticketed { pending, since: Some(now) })
     }
 
-    /// Issues an operation that has its ticket, and records the range that it changes. Every operation that changes data
-    /// must go through here.
+    /// Issues an operation that has its ticket. Every operation that changes data must go through here.
     #[inline]
     pub(in crate::replica) fn issue(&mut self, out: &mut Output, ticket: Ticket, operation: DiskOperation) {
+        if self.has_checksums() {
+            self.issue_checked(out, ticket, operation)
+        } else {
+            self.emit(out, ticket, operation)
+        }
+    }
+
+    /// Emits an operation, and records the range that it changes.
+    #[inline]
+    pub(super) fn emit(&mut self, out: &mut Output, ticket: Ticket, operation: DiskOperation) {
         if let Some(bytes) = operation.changed_data() {
             self.checkpoints.mark(&bytes);
             self.record.note_write();

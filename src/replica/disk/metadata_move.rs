@@ -208,7 +208,8 @@ impl Backing {
     pub(super) fn on_metadata_placed(&mut self, cx: &mut Context<'_>, result: Result<(), Refusal>) -> Outcome {
         match result {
             Ok(()) if self.is_attaching() => self.place_metadata(cx),
-            Ok(()) => Outcome::CapacityKnown(Ok(())),
+            Ok(()) if self.place_table(cx) => Outcome::CapacityKnown(Ok(())),
+            Ok(()) => Outcome::Continue,
             Err(refusal) => {
                 if let Some(command) = self.take_attach() {
                     return self.fail_attach(cx, command, refusal);

@@ -13,6 +13,7 @@
 //! | `owner`, `node_ids`, `contents` | checks that refuse a wrong disk, or a size that would cut off data |
 //! | `resize`, `metadata_move` | online resize, and moving internal metadata to the new end of the device |
 //! | `error`, `timeout` | `on-io-error` and `disk-timeout` |
+//! | `checksums` | passing data through the checksum layer; the place of its table |
 //! | `checkpoints` | changed-block tracking for incremental backups |
 //! | `store` | the engine's reports about the backing files or devices |
 //! | `state`, `attached`, `context` | the state, and the context and outcome of a call |
@@ -29,6 +30,7 @@ pub(super) mod attach;
 pub(super) mod attached;
 mod bitmap_check;
 pub mod checkpoints;
+pub(super) mod checksums;
 mod contents;
 pub(super) mod context;
 mod continuation;

@@ -1,6 +1,7 @@
 //! The state of a volume's backing device that outlives the attached disk.
 
 use super::attach::Attach;
+use super::checksums::VolumeChecksums;
 use super::log_tuning::LogTuning;
 use super::resize::ResizeState;
 use super::stall::StallClock;
@@ -15,6 +16,7 @@ pub(in crate::replica) struct Backing {
     /// The attach in progress.
     pub(super) attach: Option<Attach>,
     pub(super) resize: ResizeState,
+    pub(in crate::replica) checksums: VolumeChecksums,
     /// The device sizes and capabilities that the engine found when it opened the disk.
     pub(super) measured: Option<DeviceFacts>,
     pub(super) metadata_disk_state: DiskState,
@@ -38,6 +40,7 @@ impl Backing {
         Self {
             attach: None,
             resize: ResizeState::new(size_limit),
+            checksums: VolumeChecksums::default(),
             measured: None,
             metadata_disk_state: DiskState::Diskless,
             write_back_at: None,

@@ -58,6 +58,7 @@ impl Context<'_> {
     pub(super) fn encode_superblock(&mut self) -> Option<[u8; METADATA_BLOCK_BYTES]> {
         let mut block = self.disk.attached.as_ref()?.superblock.encode();
         SuperblockCopy::default().encode_into(&mut block);
+        self.disk.attached.as_ref()?.checksums.write_anchor(&mut block);
         self.disk.store.write_label(&self.facts, &mut block);
         self.disk.record.record().encode_into(&mut block);
         Some(block)

@@ -26,6 +26,7 @@
 //! `admin`) the services by index, and routes disk completions.
 
 mod checkpoints;
+pub(super) mod checksums;
 mod connection;
 mod disk;
 mod handshake;

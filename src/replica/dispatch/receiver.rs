@@ -75,7 +75,7 @@ impl Resource {
             Outcome::Continue => {}
             Outcome::Blocked => self.overtake_local_writes(key),
             Outcome::NeedsExtents => {
-                if self.volumes[volume].pin_extents(token_of_peer_write(key), range) {
+                if self.volumes[volume].pin_extents(self.out.now, token_of_peer_write(key), range) {
                     self.start_pinned_peer_write(key);
                 }
             }

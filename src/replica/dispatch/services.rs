@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 
+use crate::checksums::Finding;
 use crate::model::ids::{Ticket, VolumeNumber};
 use crate::model::units::SectorRange;
+use crate::replica::ChecksumDriver;
 use crate::replica::Resource;
 use crate::replica::action::DiskOperation;
 use crate::replica::disk::io::{LocalDisk, Pending};
@@ -71,7 +73,13 @@ impl Resource {
         parts.disk.submit(&mut self.out, parts.snapshots, pending, operation);
     }
 
-    pub(in crate::replica) fn on_disk(&mut self, ticket: Ticket, result: Result<Bytes, DiskError>) {
+    /// Completes an operation. `findings` has the blocks of a checked read that are not good.
+    pub(in crate::replica) fn on_disk(
+        &mut self,
+        ticket: Ticket,
+        result: Result<Bytes, DiskError>,
+        findings: Vec<Finding>,
+    ) {
         let ticketed = self.pending.remove(ticket);
         self.time_disk_operation(&ticketed);
         let pending = ticketed.pending;
@@ -81,13 +89,21 @@ impl Resource {
         }
         self.volumes[volume].backing.stall.on_completion(self.out.now);
         self.local_disk(volume).complete(result.is_err());
-        self.complete_disk_operation(pending, result);
+        if let (Err(error), Some(disk)) = (&result, &mut self.volumes[volume].disk) {
+            disk.checksums.note_failure(ticket, error);
+        }
+        self.complete_disk_operation(pending, result, findings);
         self.settle_own_probe();
         self.release_if_drained(volume);
     }
 
     /// Passes a disk operation's result to the code that issued it.
-    pub(in crate::replica) fn complete_disk_operation(&mut self, pending: Pending, result: Result<Bytes, DiskError>) {
+    pub(in crate::replica) fn complete_disk_operation(
+        &mut self,
+        pending: Pending,
+        result: Result<Bytes, DiskError>,
+        findings: Vec<Finding>,
+    ) {
         let done = result.as_ref().map(|_| ()).map_err(Clone::clone);
         match pending {
             Pending::Attach(volume) => self.on_attach_io(volume, result),
@@ -125,6 +141,7 @@ impl Resource {
                 let volume = self.undo.undo_read_volume(read);
                 self.with_snapshots(volume, |snapshots, context| snapshots.on_image_read(context, read, range, result));
             }
+            Pending::Checksums(volume, task) => ChecksumDriver::new(self, volume.0).on_completed(task, result),
             Pending::Abandoned(_) => {}
         }
     }
@@ -141,6 +158,7 @@ impl Resource {
             | Pending::ProbeFlush(volume)
             | Pending::EpochFlush(volume, _)
             | Pending::Abandoned(volume)
+            | Pending::Checksums(volume, _)
             | Pending::LockedRead(volume, _)
             | Pending::OwnResync(volume, _)
             | Pending::AddedSpace(volume)

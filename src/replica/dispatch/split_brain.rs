@@ -72,7 +72,7 @@ impl Resource {
                 self.fail_disk(volume);
             }
             Outcome::FailWrites(tickets, error) => {
-                tickets.into_iter().for_each(|ticket| self.on_disk(ticket, Err(error.clone())));
+                tickets.into_iter().for_each(|ticket| self.on_disk(ticket, Err(error.clone()), Vec::new()));
             }
         }
     }

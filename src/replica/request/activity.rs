@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::write::{Local, Write};
 use crate::model::time::Instant;
+use crate::model::time::Instant;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::disk::log_tuning::LogTuning;
@@ -44,7 +45,7 @@ impl Resource {
         if pin.is_some() && pin == self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation) {
             return self.submit_write(write);
         }
-        if self.volumes[volume].pin_extents(token_of_write(write), range) {
+        if self.volumes[volume].pin_extents(self.out.now, token_of_write(write), range) {
             self.requests.writes[write].pin = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
             self.submit_write(write);
         } else {
@@ -121,9 +122,13 @@ impl Write {
 
 impl Volume {
     /// Pins the range's extents and returns true if all are hot. Otherwise the write resumes later in `on_extents_hot`.
-    pub(in crate::replica) fn pin_extents(&mut self, token: u64, range: SectorRange) -> bool {
+    pub(in crate::replica) fn pin_extents(&mut self, now: Instant, token: u64, range: SectorRange) -> bool {
         let disk = self.disk.as_mut().expect("only a volume with a disk has a log");
-        disk.pin_extents(token, range)
+        let is_hot = disk.pin_extents(token, range);
+        if !is_hot {
+            disk.checksums.expect_write(now, range);
+        }
+        is_hot
     }
 
     /// Releases one pin on each activity log extent of the range.

@@ -69,6 +69,10 @@ impl ResyncState {
         (self.source_reads[key].volume, self.source_reads[key].peer)
     }
 
+    pub(in crate::replica) fn source_read_range(&self, key: SourceReadKey) -> SectorRange {
+        self.source_reads[key].range
+    }
+
     pub(in crate::replica) fn is_hole_query(&self, key: SourceReadKey) -> bool {
         self.source_reads[key].wanted == Wanted::Hole
     }
@@ -176,10 +180,10 @@ impl Syncer<'_> {
             let error = DiskError { operation: "read", offset: 0, bytes: 0, reason: "the disk is gone".into() };
             return self.on_read(context, key, Err(error));
         }
-        context.disk.read(context.out, Pending::SourceRead(key), read.range);
         if read.wanted == Wanted::Hole {
-            // The engine only looks the range up.
-            context.disk.counters.sectors_read -= read.range.sectors;
+            context.disk.query_hole(context.out, Pending::SourceRead(key), read.range);
+        } else {
+            context.disk.read(context.out, Pending::SourceRead(key), read.range);
         }
         Outcome::Continue
     }

@@ -43,6 +43,8 @@ impl Resource {
             return self.volumes[volume].backing.defer_attach(command);
         }
         self.use_attached_disk(command, volume);
+        // The options may have changed while the attach was deferred.
+        self.with_backing(volume, |backing, cx| backing.follow_checksum_options(cx));
     }
 
     /// The best disk state that the superblock's flags and this node's knowledge of the peer justify.

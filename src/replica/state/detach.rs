@@ -3,18 +3,21 @@
 //! Everything that waited for the disk is aborted, or continues without it. `disk::detach` writes the metadata of a
 //! clean close, and `disk::error` has the `on-io-error` policy.
 
+use crate::checksums::Amendment;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::time::Instant;
+use crate::replica::ChecksumDriver;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::handler::Handler;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::attached::Disk;
+use crate::replica::disk::checksums::ChecksumTask;
 use crate::replica::disk::detach::DetachStep;
 use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::Ticketed;
+use crate::replica::disk::io::{Pending, Ticketed};
 use crate::replica::disk::state::Backing;
 use crate::replica::disk::store::Damage;
 use crate::replica::disk::timeout;
@@ -158,14 +161,15 @@ impl Resource {
     fn fail_operations(&mut self, volume: VolumeIndex, reason: &str) -> bool {
         for ticket in self.volumes[volume].snapshots.take_held() {
             // These operations were never issued to the disk.
-            self.on_disk(ticket, Err(timeout::abandoned(reason)));
+            self.on_disk(ticket, Err(timeout::abandoned(reason)), Vec::new());
         }
+        ChecksumDriver::new(self, volume.0).abort(reason);
         let open =
             self.pending.iter().filter(|(_, it)| self.volume_of_pending(&it.pending) == volume && !it.is_abandoned());
         let tickets: Vec<_> = open.map(|(ticket, _)| ticket).collect();
         for &ticket in &tickets {
             let pending = self.pending[ticket].abandon(volume);
-            self.complete_disk_operation(pending, Err(timeout::abandoned(reason)));
+            self.complete_disk_operation(pending, Err(timeout::abandoned(reason)), Vec::new());
         }
         !tickets.is_empty()
     }
@@ -243,6 +247,10 @@ impl Resource {
     fn continue_detach(&mut self, volume: VolumeIndex) {
         match self.volumes[volume].disk.as_mut().map_or(DetachStep::Release, Disk::on_drained) {
             DetachStep::Wait => {}
+            DetachStep::CloseChecksums => {
+                let mut disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
+                disk.amend(&mut self.out, Pending::Checksums(volume, ChecksumTask::Close), Amendment::CloseAll);
+            }
             DetachStep::Close => self.close_drained_disk(volume),
             DetachStep::Release => {
                 if !self.release_waits_for_damage_record(volume) {

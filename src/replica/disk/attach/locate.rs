@@ -1,13 +1,21 @@
 //! Finds the superblock of an attaching disk. Internal metadata may be at an earlier end of a device that has grown.
 
+use crate::checksums::Anchor;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::metadata::layout::{Layout, Placement, superblock_offset};
 use crate::metadata::superblock::{BitmapChecksum, Superblock, SuperblockError};
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::event::DeviceFacts;
 
-/// A decoded superblock with its layout and the bitmap's checksum, or why it is not valid for this disk.
-pub(super) type Candidate = Result<(Superblock, Layout, Option<BitmapChecksum>), SuperblockError>;
+/// A decoded superblock with its layout and its additions, or why it is not valid for this disk.
+pub(super) type Candidate = Result<(Superblock, Layout, Additions), SuperblockError>;
+
+/// What a superblock holds besides DRBD's fields.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Additions {
+    pub(super) bitmap: Option<BitmapChecksum>,
+    pub(super) anchor: Option<Anchor>,
+}
 
 /// A search through the possible locations of the superblock. A location is the size of a device that would end there.
 #[derive(Debug)]

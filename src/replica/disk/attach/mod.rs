@@ -20,10 +20,11 @@ mod size;
 
 use bytes::Bytes;
 
-use self::locate::{Candidate, Search};
+use self::locate::{Additions, Candidate, Search};
 pub(in crate::replica) use self::size::SizeConflict;
 use super::attached::{Disk, capacity};
 use super::bitmap_check::BitmapCheck;
+use super::checksums::DiskChecksums;
 use super::context::{Context, Outcome};
 use super::io::Pending;
 use super::metadata_move::{self, Place};
@@ -32,12 +33,13 @@ use super::node_ids;
 use super::slots::SlotMap;
 use super::state::Backing;
 use crate::bitmap::Bitmap;
+use crate::checksums::Anchor;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::activity_record::{Replay, replay};
 use crate::metadata::flags::{DeviceFlags, PeerFlags};
 use crate::metadata::layout::{Format, Layout, Placement, superblock_offset};
-use crate::metadata::superblock::{BitmapChecksum, Superblock, SuperblockCopy, SuperblockError, UnverifiedSuperblock};
+use crate::metadata::superblock::{Superblock, SuperblockCopy, SuperblockError, UnverifiedSuperblock};
 use crate::model::ids::CommandId;
 use crate::model::mutants::Mutant;
 use crate::model::state::DiskState;
@@ -61,7 +63,7 @@ pub(in crate::replica) struct Attach {
 enum Stage {
     /// Searching for the superblock, which has several possible locations if the device has grown.
     FindingSuperblock(Search),
-    ReadingLog(Box<Superblock>, Layout, DeviceFacts, Option<BitmapChecksum>),
+    ReadingLog(Box<Superblock>, Layout, DeviceFacts, Additions),
     /// Reading the bitmap from this page on.
     ReadingBitmap {
         page: usize,
@@ -137,8 +139,8 @@ impl Backing {
             Stage::FindingSuperblock(search) => {
                 self.on_superblock_read(cx, command, search, &bytes).map(|()| Outcome::Continue)
             }
-            Stage::ReadingLog(superblock, layout, facts, checksum) => {
-                let replay = self.on_log_read(cx, *superblock, layout, facts, checksum, &bytes)?;
+            Stage::ReadingLog(superblock, layout, facts, additions) => {
+                let replay = self.on_log_read(cx, *superblock, layout, facts, additions, &bytes)?;
                 Ok(Outcome::MetadataLoaded(LoadedMetadata { command, replay }))
             }
             Stage::ReadingBitmap { page, replay } => {
@@ -168,12 +170,12 @@ impl Backing {
         }
         let (device_bytes, facts, candidate) = search.choose()?;
         cx.disk.record.load(cx.resource, cx.disk.volume, self.incarnations, device_bytes);
-        let (mut superblock, layout, checksum) =
+        let (mut superblock, layout, additions) =
             candidate.map_err(|error| invalid_superblock(&error, &cx.resource.name))?;
         cx.disk.store.check_owner(cx.out, cx.disk.settings, device_bytes, &mut superblock)?;
         let (contents, capacity) = (&mut cx.disk.store.contents, capacity(&layout, &facts));
         contents.check_attach(cx.resource, cx.disk.settings, &superblock, capacity)?;
-        let attach = Attach { command, stage: Stage::ReadingLog(Box::new(superblock), layout, facts, checksum) };
+        let attach = Attach { command, stage: Stage::ReadingLog(Box::new(superblock), layout, facts, additions) };
         self.read_metadata(cx, attach, layout.activity_log, layout.striping.ring_blocks().into());
         Ok(())
     }
@@ -195,7 +197,8 @@ impl Backing {
             );
             cx.out.log(LogLevel::Info, message);
         }
-        Ok((superblock, layout, SuperblockCopy::decode(block).and_then(|copy| copy.bitmap)))
+        let bitmap = SuperblockCopy::decode(block).and_then(|copy| copy.bitmap);
+        Ok((superblock, layout, Additions { bitmap, anchor: Anchor::decode(block) }))
     }
 
     /// Creates the attached disk, and returns what its activity log says.
@@ -205,7 +208,7 @@ impl Backing {
         mut superblock: Superblock,
         layout: Layout,
         facts: DeviceFacts,
-        checksum: Option<BitmapChecksum>,
+        additions: Additions,
         bytes: &[u8],
     ) -> Result<Replay, Refusal> {
         let sectors = size::initial_sectors(cx, &superblock, capacity(&layout, &facts))?;
@@ -230,6 +233,7 @@ impl Backing {
             log,
             writer: MetadataWriter::default(),
             crashed_primary: crashed && !Mutant::IgnoreCrashedPrimary.active(),
+            checksums: DiskChecksums::default(),
             closing: None,
             incarnation: self.incarnations,
             before_invalidation: None,
@@ -237,7 +241,8 @@ impl Backing {
             layout,
             superblock,
         });
-        disk.writer.bitmap_check = BitmapCheck::new(checksum);
+        disk.writer.bitmap_check = BitmapCheck::new(additions.bitmap);
+        disk.adopt_anchor(additions.anchor, &self.checksums.options);
         cx.disk.checkpoints.restore(disk);
         Ok(replay)
     }
@@ -346,7 +351,7 @@ impl Backing {
         let (Some(found), Some(disk)) = (self.measured, cx.disk.attached.as_ref()) else { return Outcome::AttachReady };
         let used = disk.facts.data_bytes;
         if disk.layout.placement != Placement::Internal || !self.is_attaching() {
-            return Outcome::AttachReady;
+            return self.finish_with_table(cx);
         }
         let here = Some(RememberedSizes::only(found.data_bytes));
         if used != found.data_bytes {
@@ -364,17 +369,21 @@ impl Backing {
             };
         }
         if found.remembered == here {
-            return Outcome::AttachReady;
+            return self.finish_with_table(cx);
         }
         // The metadata at the previous location is obsolete, but may still look valid.
         let agreed_bytes = disk.superblock.effective_size_sectors * SECTOR_BYTES;
         let older = found.remembered.and_then(|sizes| sizes.older.filter(|older| *older < used));
         let old = older.and_then(|older| superblock_offset(Placement::Internal, older));
         let is_free = |at: &u64| *at >= agreed_bytes && *at + METADATA_BLOCK_BYTES as u64 <= disk.layout.bitmap;
-        let old = old.filter(is_free);
+        let old = old.filter(is_free).filter(|at| !disk.checksums.covers(*at));
         self.measured = Some(DeviceFacts { remembered: here, ..found });
         cx.finish_interrupted_move(old);
         Outcome::Continue
+    }
+
+    fn finish_with_table(&mut self, cx: &mut Context<'_>) -> Outcome {
+        if self.place_table(cx) { Outcome::AttachReady } else { Outcome::Continue }
     }
 }
 

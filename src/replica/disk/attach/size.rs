@@ -5,7 +5,6 @@ use crate::metadata::flags::DeviceFlags;
 use crate::metadata::superblock::Superblock;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::attached::capacity;
 use crate::replica::disk::context::{Context, PeerFacts};
 use crate::replica::disk::resize::min_not_zero;
 use crate::replica::disk::state::Backing;
@@ -64,7 +63,7 @@ impl Backing {
         let disk = cx.disk.attached.as_ref().expect("attached");
         let own = disk.superblock.effective_size_sectors;
         let sectors = exposed_sectors(cx).unwrap_or(own);
-        check_fit(sectors, capacity(&disk.layout, &disk.facts)).map_err(SizeConflict::Refused)?;
+        check_fit(sectors, disk.capacity()).map_err(SizeConflict::Refused)?;
         let has_data = self.metadata_disk_state >= DiskState::Outdated;
         if sectors < own && has_data && !data_is_reachable && cx.facts.role != Role::Primary {
             let has_room = |peer: &&PeerFacts| peer.is_linked && min_not_zero(peer.capacity, peer.size_limit) >= own;

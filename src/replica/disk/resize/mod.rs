@@ -97,6 +97,11 @@ impl Backing {
         self.resize.limit
     }
 
+    /// The size that the volume may reach without another measurement of its disk, as far as this node knows.
+    pub(super) fn promised_sectors(&self) -> u64 {
+        self.resize.limit.max(self.resize.zeroed_end)
+    }
+
     /// The size to which this node has asked the peer to shrink, if the reply was lost.
     pub(in crate::replica) fn unanswered_shrink(&self) -> Option<u64> {
         self.resize.unanswered_shrink
@@ -123,7 +128,10 @@ impl Backing {
         metadata_bytes: u64,
     ) -> Outcome {
         // The end of a running move continues all waiting requests.
-        let Some(disk) = cx.disk.usable().filter(|disk| !disk.is_moving_metadata()) else { return Outcome::Continue };
+        let Some(disk) = cx.disk.usable().filter(|disk| !disk.is_moving_metadata() && !disk.checksums.is_changing())
+        else {
+            return Outcome::Continue;
+        };
         let facts = DeviceFacts { data_bytes, metadata_bytes, ..disk.facts };
         match place(disk, facts) {
             Ok(Place::Moves(layout)) => {

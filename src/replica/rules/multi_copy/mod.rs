@@ -73,6 +73,7 @@ use super::Rules;
 use super::multi_copy::state::MultiCopyState;
 use crate::model::ids::HandlerId;
 use crate::model::time::Instant;
+use crate::replica::ChecksumDriver;
 use crate::replica::Resource;
 use crate::replica::action::Action;
 use crate::replica::index::PEER_SLOTS;
@@ -163,6 +164,7 @@ impl Resource {
             }
             for volume in self.volumes.indices() {
                 self.settle_snapshot(volume);
+                ChecksumDriver::new(self, volume.0).settle();
                 self.settle_disk(volume);
                 self.settle_attach(volume);
                 self.settle_blocked(volume);

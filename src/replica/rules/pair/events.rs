@@ -4,6 +4,7 @@ use crate::control::causes::DetachCause;
 use crate::model::ids::{CommandId, HandlerId};
 use crate::model::member::Incarnation;
 use crate::model::state::{ConnectionState, DiskState};
+use crate::replica::ChecksumDriver;
 use crate::replica::Resource;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::error::{Attempt, ErrorAction, ErrorFacts, error_action};
@@ -27,6 +28,7 @@ impl Resource {
                     self.settle_differences(volume, peer);
                 }
                 self.settle_snapshot(volume);
+                ChecksumDriver::new(self, volume.0).settle();
                 self.settle_disk(volume);
                 self.settle_attach(volume);
                 self.settle_blocked(volume);

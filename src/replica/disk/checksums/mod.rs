@@ -1,0 +1,285 @@
+//! Passes a disk's data operations through its checksum layer.
+//!
+//! ```text
+//!   LocalDisk::issue ─► Layer ─► Action::Disk, under a ticket of its own ─► Layer ─► the first ticket completes
+//! ```
+//!
+//! Flushes and metadata bypass the layer. `placement` starts, moves and removes the table, and `dispatch::checksums`
+//! delivers the completions.
+
+mod placement;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+use self::placement::Stage;
+use super::io::{LocalDisk, Pending};
+use crate::checksums::{Amendment, Anchor, ChecksumOptions, Io, IoFailed, IoId, Layer, Notice, Outcome, Request};
+use crate::metadata::layout::Placement;
+use crate::model::ids::Ticket;
+use crate::model::time::Instant;
+use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
+use crate::replica::action::{Action, Area, DiskOperation};
+use crate::replica::event::DiskError;
+use crate::replica::output::Output;
+use crate::replica::undo::snapshot::Snapshots;
+use crate::replica::volume::Volume;
+
+/// The purpose of an operation that concerns only the checksums.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) enum ChecksumTask {
+    /// The read of the region map during an attach.
+    ReadMap,
+    /// An operation of the layer.
+    Io(IoId),
+    /// A request of the engine, with its id.
+    Query(u64),
+    /// The close of all regions before a clean detach.
+    Close,
+}
+
+/// The checksum state of a volume that outlives its disk.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct VolumeChecksums {
+    pub(in crate::replica) options: ChecksumOptions,
+    pub(in crate::replica) replies: VecDeque<(u64, Result<Outcome, DiskError>)>,
+}
+
+/// The checksum state of an attached disk.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct DiskChecksums {
+    /// The anchor that the next superblock gets.
+    anchor: Option<Anchor>,
+    /// The anchor that the attach has found, until its map is read.
+    found: Option<Anchor>,
+    layer: Option<Box<Layer>>,
+    stage: Stage,
+    /// The error with which the layer's failed requests complete.
+    last_error: Option<DiskError>,
+    /// The bad blocks of each `submit_with_bad` that is not issued yet.
+    bad_in_writes: BTreeMap<Ticket, Vec<(u64, u32)>>,
+}
+
+impl DiskChecksums {
+    /// The layer, if new operations go through it.
+    #[inline]
+    fn active(&mut self) -> Option<&mut Layer> {
+        self.layer.as_deref_mut().filter(|_| self.stage != Stage::Draining)
+    }
+
+    /// True if `dispatch::checksums` has something to do. Checked after each event.
+    #[inline]
+    pub(in crate::replica) fn has_work(&self) -> bool {
+        self.layer.as_ref().is_some_and(|layer| layer.has_output() || self.is_changing())
+    }
+
+    pub(in crate::replica) fn settle(&mut self) {
+        self.layer.iter_mut().for_each(|layer| layer.settle());
+    }
+
+    /// Starts to open the regions of a write that waits for the activity log, so that both records are written together.
+    pub(in crate::replica) fn expect_write(&mut self, now: Instant, range: SectorRange) {
+        // A longer operation is a trim, which may need no open region.
+        if let Some(layer) = self.active().filter(|_| range.bytes() <= 1 << 20) {
+            layer.expect_write(now, &(range.start.byte()..range.end().byte()));
+        }
+    }
+
+    /// Passes a completion to the layer. An error means that the table cannot be written.
+    #[inline]
+    pub(in crate::replica) fn on_io(
+        &mut self,
+        now: Instant,
+        id: IoId,
+        result: Result<Bytes, DiskError>,
+    ) -> Result<(), DiskError> {
+        let Some(layer) = &mut self.layer else { return Ok(()) };
+        let result = result.map_err(|error| {
+            self.last_error = Some(error);
+            IoFailed
+        });
+        layer.on_io(now, id, result).map_err(|IoFailed| self.error())
+    }
+
+    /// Records the failure of any operation. A write may fail before it is issued.
+    pub(in crate::replica) fn note_failure(&mut self, ticket: Ticket, error: &DiskError) {
+        self.bad_in_writes.remove(&ticket);
+        self.last_error = Some(error.clone());
+    }
+
+    pub(super) fn on_flush_failed(&mut self) {
+        self.layer.iter_mut().for_each(|layer| layer.on_flush_failed());
+    }
+
+    /// Fails all requests, because the disk's operations are being abandoned.
+    pub(in crate::replica) fn abort(&mut self, error: DiskError) {
+        self.last_error = Some(error);
+        self.layer.iter_mut().for_each(|layer| layer.abort());
+    }
+
+    #[inline]
+    pub(in crate::replica) fn take_completion(&mut self) -> Option<(Ticket, Result<Outcome, DiskError>)> {
+        let (ticket, mut result) = self.layer.as_mut()?.take_completion()?;
+        // Writes bypass a draining layer, so its entries mean nothing.
+        match &mut result {
+            _ if self.stage != Stage::Draining => {}
+            Ok(Outcome::Read(_, findings)) => findings.clear(),
+            Ok(outcome @ Outcome::Entries(_)) => *outcome = Outcome::Done,
+            _ => {}
+        }
+        Some((ticket, result.map_err(|IoFailed| self.error())))
+    }
+
+    fn error(&self) -> DiskError {
+        let beyond_end = || super::timeout::abandoned("the request is beyond the end of the volume");
+        self.last_error.clone().unwrap_or_else(beyond_end)
+    }
+}
+
+impl Volume {
+    /// The checksum layer of the volume's disk, if the disk has a table.
+    #[inline]
+    pub(in crate::replica) fn checksums(&self) -> Option<&Layer> {
+        let checksums = &self.disk.as_ref()?.checksums;
+        checksums.layer.as_deref().filter(|_| checksums.stage != Stage::Draining)
+    }
+
+    #[inline]
+    pub(in crate::replica) fn take_checksum_notice(&mut self) -> Option<Notice> {
+        self.disk.as_mut()?.checksums.active()?.take_notice()
+    }
+
+    #[inline]
+    pub(in crate::replica) fn checksum_deadline(&self) -> Option<Instant> {
+        self.checksums().filter(|_| self.has_disk())?.next_deadline()
+    }
+
+    pub(in crate::replica) fn on_checksum_timer(&mut self, now: Instant) {
+        if let Some(layer) = self.usable_disk().and_then(|disk| disk.checksums.active()) {
+            layer.on_timer(now);
+        }
+    }
+}
+
+impl LocalDisk<'_> {
+    /// True if the disk has a table.
+    #[inline]
+    pub(in crate::replica) fn has_checksums(&self) -> bool {
+        self.attached.as_ref().is_some_and(|it| it.checksums.layer.is_some() && it.checksums.stage != Stage::Draining)
+    }
+
+    /// Submits an amendment, which completes like a write. The disk must have a table.
+    pub(in crate::replica) fn amend(&mut self, out: &mut Output, pending: Pending, amendment: Amendment) {
+        self.request(out, pending, Request::Amend(amendment));
+    }
+
+    /// Submits a request to the layer. The disk must have a table.
+    pub(in crate::replica) fn request(&mut self, out: &mut Output, pending: Pending, request: Request) {
+        let ticket = self.ticket(out.now, pending);
+        if matches!(request, Request::Amend(Amendment::CloseAll) | Request::Holes(_)) {
+            // These take any number of operations, each of which is timed.
+            self.pending[ticket].since = None;
+        }
+        self.with_layer(out, |layer, now, volume_bytes| layer.submit(now, volume_bytes, ticket, request));
+    }
+
+    /// As [`Self::submit`] of a write of whole blocks. But the blocks in `bad`, which ascend, keep their data and durably
+    /// become bad with the given checksums.
+    pub(in crate::replica) fn submit_with_bad(
+        &mut self,
+        out: &mut Output,
+        snapshots: &mut Snapshots,
+        pending: Pending,
+        operation: DiskOperation,
+        bad: Vec<(u64, u32)>,
+    ) {
+        let ticket = self.ticket(out.now, pending);
+        if let Some(disk) = self.attached.as_mut().filter(|_| !bad.is_empty()) {
+            disk.checksums.bad_in_writes.insert(ticket, bad);
+        }
+        self.issue_or_hold(out, snapshots, ticket, operation);
+    }
+
+    /// Asks whether a range is a hole. The disk is asked only if the table expects no data there.
+    pub(in crate::replica) fn query_hole(&mut self, out: &mut Output, pending: Pending, range: SectorRange) {
+        let (offset, bytes) = (range.start.byte(), range.bytes());
+        if self.has_checksums() {
+            self.request(out, pending, Request::Holes(std::iter::once(offset..offset + bytes).collect()));
+        } else {
+            self.submit_direct(out, pending, DiskOperation::Read { area: Area::Data, offset, bytes });
+        }
+    }
+
+    /// Issues an operation on a disk that has a table.
+    #[inline]
+    pub(super) fn issue_checked(&mut self, out: &mut Output, ticket: Ticket, operation: DiskOperation) {
+        use DiskOperation::{Read, Write, Zero};
+        let io = match operation {
+            Read { area: Area::Data, offset, bytes } => Io::Read { offset, bytes },
+            Write { area: Area::Data, offset, payload, preflush, fua } => Io::Write { offset, payload, preflush, fua },
+            Zero { area: Area::Data, offset, bytes, unmap, fua } => Io::Zero { offset, bytes, unmap, fua },
+            other => return self.emit(out, ticket, other),
+        };
+        let bad = self.attached.as_mut().and_then(|disk| disk.checksums.bad_in_writes.remove(&ticket));
+        self.with_layer(out, |layer, now, volume_bytes| match bad {
+            None => layer.submit(now, volume_bytes, ticket, Request::Data(io)),
+            Some(bad) => layer.submit_all(now, volume_bytes, ticket, split_at_bad_blocks(&io, &bad)),
+        });
+    }
+
+    #[inline]
+    fn with_layer(&mut self, out: &mut Output, call: impl FnOnce(&mut Layer, Instant, u64)) {
+        let layer = self.attached.as_mut().and_then(|disk| disk.checksums.layer.as_deref_mut());
+        call(layer.expect("the caller has checked that the disk has a table"), out.now, self.sectors * SECTOR_BYTES);
+        self.start_checksum_io(out);
+    }
+
+    /// Emits the operations that the layer has started.
+    #[inline]
+    pub(in crate::replica) fn start_checksum_io(&mut self, out: &mut Output) {
+        while let Some(layer) = self.attached.as_mut().and_then(|disk| disk.checksums.layer.as_deref_mut()) {
+            let Some((id, io)) = layer.take_io() else {
+                out.needs_another_pass |= layer.has_output();
+                return;
+            };
+            if let IoId::Table(_) = id {
+                self.submit_to_table(out, ChecksumTask::Io(id), io);
+            } else {
+                let ticket = self.ticket(out.now, Pending::Checksums(self.volume, ChecksumTask::Io(id)));
+                // The ticket of the request is timed already.
+                self.pending[ticket].since = None;
+                self.emit(out, ticket, disk_operation(Area::Data, io));
+            }
+        }
+    }
+
+    fn submit_to_table(&mut self, out: &mut Output, task: ChecksumTask, io: Io) {
+        let is_on_own_disk = io.bytes().start >= crate::checksums::OWN_DISK_OFFSET;
+        let area =
+            if self.settings.placement == Placement::Internal || is_on_own_disk { Area::Metadata } else { Area::Data };
+        let ticket = self.ticket(out.now, Pending::Checksums(self.volume, task));
+        out.actions.push(Action::Disk { volume: self.volume.0, ticket, operation: disk_operation(area, io) });
+    }
+}
+
+#[inline]
+fn disk_operation(area: Area, io: Io) -> DiskOperation {
+    match io {
+        Io::Read { offset, bytes } => DiskOperation::Read { area, offset, bytes },
+        Io::Write { offset, payload, preflush, fua } => DiskOperation::Write { area, offset, payload, preflush, fua },
+        Io::Zero { offset, bytes, unmap, fua } => DiskOperation::Zero { area, offset, bytes, unmap, fua },
+    }
+}
+
+/// The requests that store the bad blocks of a write, and write the parts between them.
+fn split_at_bad_blocks(write: &Io, bad: &[(u64, u32)]) -> Vec<Request> {
+    let (mut requests, mut rest) = (Vec::new(), write.bytes());
+    for &(block, expected) in bad {
+        requests.extend(write.part(rest.start..block * BLOCK_BYTES).map(Request::Data));
+        requests.push(Request::Amend(Amendment::StoreBad { block, expected }));
+        rest.start = (block + 1) * BLOCK_BYTES;
+    }
+    requests.extend(write.part(rest).map(Request::Data));
+    requests
+}

@@ -1,0 +1,176 @@
+//! Delivers the completions of a volume's checksum layer, and gives the engine access to its table.
+
+use bytes::Bytes;
+
+use crate::checksums::{ChecksumOptions, IoId, Outcome, Request};
+use crate::model::ids::Ticket;
+use crate::model::time::Instant;
+use crate::replica::Resource;
+use crate::replica::action::{Action, Area, DiskOperation};
+use crate::replica::disk::checksums::{ChecksumTask, DiskChecksums};
+use crate::replica::disk::io::Pending;
+use crate::replica::disk::state::Backing;
+use crate::replica::disk::timeout;
+use crate::replica::event::DiskError;
+use crate::replica::index::VolumeIndex;
+
+/// The result of a hole query for a range that must be read.
+const ALLOCATED: &[u8] = &[1];
+
+impl Resource {
+    /// Sets a volume's checksum options. Call it before the attach, which drops the table of a volume without checksums.
+    /// Later calls turn the table of the attached disk on or off.
+    #[doc(hidden)]
+    pub fn set_checksum_options(
+        &mut self,
+        now: Instant,
+        volume: usize,
+        options: ChecksumOptions,
+        actions: &mut Vec<Action>,
+    ) {
+        ChecksumDriver::new(self, volume).enter(now, actions, |resource, volume| {
+            resource.with_backing(volume, |backing, cx| backing.set_checksum_options(cx, options));
+        });
+    }
+}
+
+/// Connects the checksum layer of one volume with the rest of the resource.
+pub(crate) struct ChecksumDriver<'a> {
+    resource: &'a mut Resource,
+    volume: VolumeIndex,
+}
+
+/// For the engine.
+impl<'a> ChecksumDriver<'a> {
+    #[inline]
+    pub(crate) fn new(resource: &'a mut Resource, volume: usize) -> Self {
+        Self { resource, volume: VolumeIndex(volume) }
+    }
+
+    /// The size of the table's cache. `None` without a table.
+    pub(crate) fn cached_bytes(&self) -> Option<u64> {
+        self.resource.volumes[self.volume].checksums().map(|layer| layer.cached_bytes())
+    }
+
+    /// True if the operation heals damaged blocks. An image must not hold it back, because its thread may wait for that.
+    pub(crate) fn is_healing(&self, ticket: Ticket) -> bool {
+        let pending = self.resource.pending.get(ticket).map(|it| &it.pending);
+        matches!(pending, Some(Pending::Checksums(_, ChecksumTask::Io(IoId::Healing(_)))))
+    }
+
+    /// Starts a request that changes no data. Without a table, its reply is [`Outcome::Done`].
+    pub(crate) fn query(&mut self, now: Instant, id: u64, request: Request, actions: &mut Vec<Action>) {
+        self.enter(now, actions, |resource, volume| {
+            let state = &mut resource.volumes[volume];
+            if !state.has_disk() {
+                state.backing.checksums.replies.push_back((id, Err(timeout::abandoned("the disk is gone"))));
+            } else if state.checksums().is_none() {
+                state.backing.checksums.replies.push_back((id, Ok(Outcome::Done)));
+            } else {
+                let mut disk = state.parts(volume, &mut resource.pending, &mut resource.ready).disk;
+                disk.request(&mut resource.out, Pending::Checksums(volume, ChecksumTask::Query(id)), request);
+            }
+        });
+    }
+
+    pub(crate) fn take_reply(&mut self) -> Option<(u64, Result<Outcome, DiskError>)> {
+        self.resource.volumes[self.volume].backing.checksums.replies.pop_front()
+    }
+
+    /// Runs `call` as [`Resource::handle`] runs an event.
+    fn enter(&mut self, now: Instant, actions: &mut Vec<Action>, call: impl FnOnce(&mut Resource, VolumeIndex)) {
+        self.resource.out.now = now;
+        std::mem::swap(&mut self.resource.out.actions, actions);
+        call(self.resource, self.volume);
+        self.resource.settle();
+        std::mem::swap(&mut self.resource.out.actions, actions);
+    }
+}
+
+/// For the resource.
+impl ChecksumDriver<'_> {
+    #[inline]
+    fn state(&mut self) -> Option<&mut DiskChecksums> {
+        self.resource.volumes[self.volume].disk.as_mut().map(|disk| &mut disk.checksums)
+    }
+
+    /// Called at the end of each event.
+    #[inline]
+    pub(in crate::replica) fn settle(&mut self) {
+        let Some(state) = self.state().filter(|state| state.has_work()) else { return };
+        state.settle();
+        if state.is_changing() {
+            self.resource.run_backing(self.volume, Backing::advance_table);
+        }
+        self.resource.out.needs_another_pass |= self.deliver();
+    }
+
+    /// Fails every request that the layer holds. Its operations on the disk stay in flight.
+    pub(in crate::replica) fn abort(&mut self, reason: &str) {
+        if let Some(state) = self.state() {
+            state.abort(timeout::abandoned(reason));
+        }
+        self.deliver();
+    }
+
+    #[inline]
+    pub(in crate::replica) fn on_completed(&mut self, task: ChecksumTask, result: Result<Bytes, DiskError>) {
+        let (now, volume) = (self.resource.out.now, self.volume);
+        match task {
+            ChecksumTask::Io(id) => {
+                if let Some(Err(error)) = self.state().map(|state| state.on_io(now, id, result)) {
+                    self.resource.on_metadata_error(volume, &error);
+                }
+                self.deliver();
+            }
+            ChecksumTask::ReadMap => {
+                self.resource.run_backing(volume, |backing, cx| backing.on_map_read(cx, &result.unwrap_or_default()));
+            }
+            ChecksumTask::Close => match result {
+                Ok(_) => self.state().into_iter().for_each(DiskChecksums::on_closed),
+                Err(error) => self.resource.on_metadata_error(volume, &error),
+            },
+            // `complete` has queued the reply.
+            ChecksumTask::Query(_) => {}
+        }
+    }
+
+    /// Starts the layer's operations, and completes its finished requests. Returns true if there were any of the latter.
+    #[inline]
+    fn deliver(&mut self) -> bool {
+        let Resource { volumes, pending, ready, out, .. } = &mut *self.resource;
+        let needed_another_pass = out.needs_another_pass;
+        volumes[self.volume].parts(self.volume, pending, ready).disk.start_checksum_io(out);
+        out.needs_another_pass = needed_another_pass;
+        let mut has_delivered = false;
+        while let Some((ticket, result)) = self.state().and_then(DiskChecksums::take_completion) {
+            self.complete(ticket, result);
+            has_delivered = true;
+        }
+        has_delivered
+    }
+
+    #[inline]
+    fn complete(&mut self, ticket: Ticket, result: Result<Outcome, DiskError>) {
+        let (resource, volume) = (&mut *self.resource, self.volume);
+        let (result, findings) = match (&resource.pending[ticket].pending, result) {
+            (Pending::Checksums(_, ChecksumTask::Query(id)), result) => {
+                resource.volumes[volume].backing.checksums.replies.push_back((*id, result));
+                (Ok(Bytes::new()), Vec::new())
+            }
+            (Pending::SourceRead(key), Ok(Outcome::Holes(holes))) => {
+                let range = resource.resync.source_read_range(*key);
+                if holes.first() == Some(&(range.start.byte()..range.end().byte())) {
+                    let operation =
+                        DiskOperation::Read { area: Area::Data, offset: range.start.byte(), bytes: range.bytes() };
+                    resource.pending[ticket].since = Some(resource.out.now);
+                    return resource.out.actions.push(Action::Disk { volume: volume.0, ticket, operation });
+                }
+                (Ok(Bytes::from_static(ALLOCATED)), Vec::new())
+            }
+            (_, Ok(Outcome::Read(data, findings))) => (Ok(data), findings),
+            (_, result) => (result.map(|_| Bytes::new()), Vec::new()),
+        };
+        resource.on_disk(ticket, result, findings);
+    }
+}
