@@ -130,6 +130,10 @@ pub(super) enum Control {
     Digests { id: CommandId, digests: Vec<Digests> },
     /// The options that the replica may choose by itself.
     Automatic(crate::replica::AutomaticOptions),
+    /// The checksum options, by volume.
+    Checksums(Vec<super::ChecksumSpec>),
+    /// A request from an image's thread about a volume's checksums.
+    Table { volume: usize, call: super::disk::checked_disk::TableCall },
     /// A better explanation of why the volume has no disk.
     DiskReason { volume: usize, message: String },
     /// A question or a client from the port that all resources share.
@@ -338,6 +342,11 @@ impl ResourceHandle {
     /// Sets the options that the replica may choose by itself.
     pub(crate) fn set_automatic_options(&self, automatic: crate::replica::AutomaticOptions) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Automatic(automatic))
+    }
+
+    /// Sets the checksum options, by volume. An attached disk gains or loses its table in the background.
+    pub(crate) fn set_checksums(&self, specs: Vec<super::ChecksumSpec>) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Checksums(specs))
     }
 
     /// Serves or closes a ublk device.

@@ -21,6 +21,7 @@
 //! and the admin socket (`daemon`).
 
 mod alarm;
+mod checksum_cache;
 mod disk;
 mod framing;
 pub mod handle;
@@ -48,6 +49,7 @@ mod tls_session;
 mod ublk;
 
 pub use crate::replica::settings::PEERS_MAX;
+pub(crate) use checksum_cache::set_checksum_cache_bytes;
 pub(crate) use disk::abandoned::has_abandoned_requests;
 pub(crate) use disk::pool_file;
 pub(crate) use disk::snapshot_copy::CopyTarget;
@@ -60,7 +62,7 @@ pub(crate) use nbd::export_connections::{AccessList, ClientAccess};
 pub(crate) use nbd::registry::{ClientChange, ClientIdentity, ClientRegistry, ExportRules};
 pub use nbd::server::{errno, request_kind};
 pub(crate) use nbd::snapshot_reader::SnapshotExport;
-pub(crate) use resource::{CopyRequest, MultiCopySpec, PeerSpec};
+pub(crate) use resource::{ChecksumSpec, CopyRequest, MultiCopySpec, PeerSpec};
 pub(crate) use resource::{Observation, ObservedVolume, ObserverCallback, SnapshotRequest, StoreNote};
 pub(crate) use resource::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
 pub(crate) use resync_hook::{PoolImage, ResyncEvent, ResyncHook};

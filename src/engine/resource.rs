@@ -16,6 +16,7 @@
 
 mod attach;
 mod checkpoints;
+mod checksums;
 mod control;
 mod copies;
 mod differences;
@@ -36,6 +37,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub(super) use self::checkpoints::Images;
+pub(crate) use self::checksums::ChecksumSpec;
 pub(crate) use self::copies::{CopyRequest, MultiCopySpec, PeerSpec};
 pub(crate) use self::resume::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};
 use self::resync_turns::ResyncTurns;
@@ -70,7 +72,7 @@ use crate::model::time::Instant;
 use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
 use crate::replica::event::{Event, Request, RequestKind};
 use crate::replica::settings::Settings;
-use crate::replica::{Resource, TenureFacts};
+use crate::replica::{ChecksumDriver, Resource, TenureFacts};
 use crate::wire::packet::ReplicationProtocol;
 pub(crate) use observer::{Observation, ObservedVolume, ObserverCallback};
 
@@ -110,6 +112,7 @@ pub(super) struct ResourceLoop {
     pool: BufferPool,
     trim_at: Instant,
     disks: LocalDisks,
+    checksums: checksums::Checksums,
     links: PeerLinks,
     nbd: NbdServer,
     /// The request statistics: index 0 for writes, 1 for reads.
@@ -182,6 +185,7 @@ impl ResourceLoop {
             is_polling: false,
             alarm: DeadlineTimers::default(),
             disks: LocalDisks::new(volumes, pool.clone()),
+            checksums: checksums::Checksums::new(extensions.checksums),
             pool,
             trim_at: clock::now() + TRIM_INTERVAL,
             links,
@@ -240,6 +244,7 @@ impl ResourceLoop {
             self.service_faulty_disks();
             self.service_images();
             self.service_volume_snapshots();
+            self.service_checksums();
             self.resync_turns.publish(&self.spec, &self.resource);
             self.report_differences();
             self.report_sizes();
@@ -459,6 +464,11 @@ impl ResourceLoop {
                 if self.resource.is_hole_query(ticket) =>
             {
                 self.disks.query_hole((volume, ticket), (offset, bytes), &mut self.ring, &mut self.events);
+            }
+            Action::Disk { volume, ticket, operation: operation @ DiskOperation::Write { fua: true, .. } }
+                if ChecksumDriver::new(&mut self.resource, volume).is_healing(ticket) =>
+            {
+                self.disks.submit(volume, ticket, operation);
             }
             Action::Disk { volume, ticket, operation } => {
                 if matches!(operation, DiskOperation::Write { area: Area::Metadata, .. }) {

@@ -93,6 +93,8 @@ pub(crate) struct Extensions {
     pub(crate) clients: std::sync::Arc<super::ClientRegistry>,
     /// Whether a peer's certificate must be in the member list of those rules.
     pub(crate) checks_members: bool,
+    /// By volume. A volume without an entry has no checksums.
+    pub(crate) checksums: Vec<super::ChecksumSpec>,
 }
 
 /// The limits on connections and memory for a resource's NBD clients.

@@ -10,12 +10,15 @@ use bytes::Bytes;
 
 use super::pool_file;
 use super::store_watch::StoreWatch;
+use crate::checksums::starts_with_map;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::engine::specification::BackingPaths;
 use crate::io::block_file::{BlockFile, BlockFileError, Claim, Mode, Punted};
+use crate::io::buffer::BufferPool;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::layout::INDEXED_AREA_BYTES;
 use crate::model::units::SECTOR_BYTES;
+use crate::model::zeroes::is_zero;
 use crate::replica::event::{DeviceFacts, RememberedSizes};
 use crate::replica::refusal::{Code, Refusal};
 use crate::replica::store::OpenedStore;
@@ -29,6 +32,8 @@ pub(in crate::engine) struct OpenStores {
     pub(in crate::engine) data: BlockFile,
     /// The external metadata device, or `None` for internal metadata.
     pub(in crate::engine) metadata: Option<BlockFile>,
+    /// The `checksum-disk`, if the volume has one.
+    pub(in crate::engine) checksums: Option<BlockFile>,
     /// The disk sizes at which the metadata was last written.
     pub(in crate::engine) recorded_sizes: Option<RememberedSizes>,
     /// The volume's saved checkpoint data, if any.
@@ -58,7 +63,20 @@ impl OpenStores {
             None => None,
         };
         let inline = if direct { Punted::None } else { data.punted() };
-        Ok(Self { data, metadata, recorded_sizes: None, checkpoints: None, inline, inspected: None, watch: None })
+        Ok(Self {
+            data,
+            metadata,
+            checksums: None,
+            recorded_sizes: None,
+            checkpoints: None,
+            inline,
+            inspected: None,
+            watch: None,
+        })
+    }
+
+    pub(in crate::engine) fn files(&self) -> impl Iterator<Item = &BlockFile> {
+        std::iter::once(&self.data).chain(&self.metadata).chain(&self.checksums)
     }
 
     pub(in crate::engine) fn facts(&self) -> DeviceFacts {
@@ -83,6 +101,26 @@ impl OpenStores {
         // Direct I/O cannot reach a partial block at the end of a file that has grown.
         Ok((data - data % u64::from(self.data.offset_alignment()), metadata.measure_size()?))
     }
+}
+
+/// Opens and locks a `checksum-disk`. No command initializes one, so a disk with other contents is refused here.
+pub(in crate::engine) fn open_checksum_disk(
+    path: &Path,
+    direct: bool,
+    timeout: Duration,
+) -> Result<BlockFile, Refusal> {
+    use ConfigurationRefusal as C;
+    let refuse = |error| refusal(&error, C::CannotOpenMetaDisk, C::MetaDiskClaimed);
+    let file = open(path, direct, Claim::Whole, timeout).map_err(refuse)?;
+    let length = file.size().min(1 << 20) as usize;
+    let mut head = BufferPool::new().take(length - length % METADATA_BLOCK_BYTES);
+    file.read_at(&mut head, 0).map_err(refuse)?;
+    if is_zero(&head) || starts_with_map(&head) {
+        return Ok(file);
+    }
+    let path = path.display();
+    let message = format!("the checksum-disk {path} holds other data; if that may be overwritten, zero its first MiB");
+    Err(Refusal::configuration(C::CannotOpenMetaDisk, message))
 }
 
 /// Returns the part of the metadata device that a volume locks: its slot if the device is shared, otherwise the whole

@@ -15,10 +15,10 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
-use super::copy_before_write::{Image, ImageResult, ImageStore, PIECE_BYTES, read_disk, whole_granules};
+use super::checked_disk::CheckedDisk;
+use super::copy_before_write::{Image, ImageResult, ImageStore, PIECE_BYTES, whole_granules};
 use crate::engine::specification::UndoSpec;
-use crate::io::block_file::BlockFile;
-use crate::io::buffer::{AlignedBuffer, BufferPool};
+use crate::io::buffer::AlignedBuffer;
 use crate::io::{files, holes};
 use crate::model::ids::{CheckpointId, Ticket};
 use crate::model::zeroes::is_zero;
@@ -29,14 +29,13 @@ use crate::replica::checkpoints::{Changes, GRANULE_BYTES};
 
 /// The inputs for creating a checkpoint image.
 pub(in crate::engine) struct ImageSource {
-    pub(in crate::engine) disk: BlockFile,
+    pub(in crate::engine) disk: CheckedDisk,
     pub(in crate::engine) bytes: u64,
     /// The blocks that had changed since each earlier checkpoint.
     pub(in crate::engine) changes: BTreeMap<CheckpointId, Changes>,
     /// The blocks that the image must preserve, which are the only readable ones.
     pub(in crate::engine) needed: Changes,
     pub(in crate::engine) scratch_spec: UndoSpec,
-    pub(in crate::engine) pool: BufferPool,
 }
 
 /// Creates the image of one volume, and starts its thread.
@@ -97,7 +96,7 @@ impl ImageWorker {
         }
         let part = &buffer[(bytes.start - whole.start) as usize..(bytes.end - whole.start) as usize];
         // Copy a partial range, because a reply's memory is accounted by its length and not by the buffer behind it.
-        Ok(Reply::Data(vec![if bytes == whole { buffer } else { self.source.pool.copy_of(part) }.freeze()]))
+        Ok(Reply::Data(vec![if bytes == whole { buffer } else { self.source.disk.pool.copy_of(part) }.freeze()]))
     }
 
     fn status(&self, query: &Query) -> Reply {
@@ -115,7 +114,7 @@ impl ImageWorker {
     /// Returns the disk's holes in the queried range, limited to granules where the disk still holds the image's data.
     fn holes(&self, query: &Query) -> Vec<Range<u64>> {
         let found =
-            holes::find(self.source.disk.descriptor(), query.range.clone(), query.extents_max).unwrap_or_default();
+            holes::find(self.source.disk.file.descriptor(), query.range.clone(), query.extents_max).unwrap_or_default();
         let mut holes = Vec::new();
         for Range { mut start, end } in found.into_iter().flat_map(|hole| self.source.needed.within(hole)) {
             for (&at, _) in self.saved.range(start - start % GRANULE_BYTES..end) {
@@ -124,11 +123,13 @@ impl ImageWorker {
             }
             holes.extend((start < end).then_some(start..end));
         }
-        holes
+        self.source.disk.allowed_holes(holes)
     }
 
     fn read_disk(&self, bytes: Range<u64>) -> io::Result<AlignedBuffer> {
-        read_disk(&self.source.disk, &self.source.pool, bytes)
+        let is_stable =
+            |at: u64| self.source.needed.covers(at..at + 1) && !self.saved.contains_key(&(at - at % GRANULE_BYTES));
+        self.source.disk.read_and_heal(&bytes, is_stable, &mut true)?.undamaged()
     }
 }
 

@@ -16,8 +16,6 @@ use std::ops::Range;
 use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
 
-use crate::io::block_file::BlockFile;
-use crate::io::buffer::{AlignedBuffer, BufferPool};
 use crate::model::ids::{RequestId, Ticket};
 use crate::model::time::{Instant, earlier};
 use crate::nbd::Reply;
@@ -196,16 +194,6 @@ pub(in crate::engine) fn hold_limit(settings: &Settings) -> Duration {
 /// Expands a byte range to granule boundaries, clamped to `end`.
 pub(super) fn whole_granules(bytes: Range<u64>, end: u64) -> Range<u64> {
     (bytes.start - bytes.start % GRANULE_BYTES).min(end)..bytes.end.next_multiple_of(GRANULE_BYTES).min(end)
-}
-
-/// Reads a range of whole granules from the volume's disk.
-pub(super) fn read_disk(disk: &BlockFile, pool: &BufferPool, bytes: Range<u64>) -> io::Result<AlignedBuffer> {
-    let length = (bytes.end - bytes.start) as usize;
-    // The volume may end within a block of its store.
-    let mut buffer = pool.take(length.next_multiple_of(disk.offset_alignment() as usize));
-    disk.read_at(&mut buffer, bytes.start).map_err(io::Error::other)?;
-    buffer.resize(length);
-    Ok(buffer)
 }
 
 /// The jobs that the thread has received and not finished.

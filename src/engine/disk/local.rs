@@ -35,6 +35,7 @@ use slab::Slab;
 use self::partial_blocks::{BlockLocks, Patch, Stage};
 use super::backing::OpenStores;
 use super::store_watch::StoreWatch;
+use crate::checksums::OWN_DISK_OFFSET;
 use crate::engine::tag::Tag;
 use crate::io::block_file::{BlockFile, Punted};
 use crate::io::buffer::{ALIGNMENT, BufferPool};
@@ -79,7 +80,7 @@ pub(in crate::engine) struct LocalDisks {
     dirty_bytes: Vec<u64>,
     jobs: Slab<DiskJob>,
     /// The sync state, indexed by volume and then by [`Device`].
-    syncs: Vec<[SyncWaiters; 2]>,
+    syncs: Vec<[SyncWaiters; 3]>,
     /// For each volume, a failed sync whose event the replica has not processed yet.
     unreported_failures: Vec<Option<(Ticket, ErrorText)>>,
     /// The operations that have not started.
@@ -111,6 +112,8 @@ enum Device {
     Data,
     /// The external metadata device, if the volume has one.
     Metadata,
+    /// The `checksum-disk`, which the replica addresses from [`OWN_DISK_OFFSET`] on.
+    Checksums,
 }
 
 impl Device {
@@ -119,7 +122,12 @@ impl Device {
     }
 
     fn file(self, disk: &OpenStores) -> &BlockFile {
-        disk.metadata.as_ref().filter(|_| self == Self::Metadata).unwrap_or(&disk.data)
+        let own = match self {
+            Self::Data => None,
+            Self::Metadata => disk.metadata.as_ref(),
+            Self::Checksums => disk.checksums.as_ref(),
+        };
+        own.unwrap_or(&disk.data)
     }
 }
 
@@ -285,7 +293,7 @@ impl LocalDisks {
 
     /// Installs an opened disk for a volume, and registers its descriptors with the ring.
     pub(in crate::engine) fn install(&mut self, volume: usize, opened: OpenStores, ring: &mut Ring) {
-        for file in std::iter::once(&opened.data).chain(&opened.metadata) {
+        for file in opened.files() {
             // Registration is only an optimization.
             let _ = ring.register(file.descriptor());
         }
@@ -296,8 +304,7 @@ impl LocalDisks {
     /// Closes a volume's disk, which releases its lock. Returns failure events for the operations that had not started.
     pub(in crate::engine) fn release(&mut self, volume: usize, ring: &mut Ring) -> Vec<Event> {
         if let Some(opened) = self.disks.get_mut(volume).and_then(Option::take) {
-            let files = std::iter::once(&opened.data).chain(&opened.metadata);
-            self.released_descriptors.extend(files.map(|file| file.descriptor().clone()));
+            self.released_descriptors.extend(opened.files().map(|file| file.descriptor().clone()));
         }
         self.unregister_released(ring);
         let (gone, kept) = std::mem::take(&mut self.waiting).into_iter().partition(|waiting| waiting.volume == volume);
@@ -534,7 +541,7 @@ impl LocalDisks {
             self.mark_dirty(volume);
         }
         let leads = |device: &Device| self.syncs[volume][*device as usize].running.first() == Some(&key);
-        let Some(device) = [Device::Data, Device::Metadata].into_iter().find(leads) else {
+        let Some(device) = [Device::Data, Device::Metadata, Device::Checksums].into_iter().find(leads) else {
             return self.advance(key, result, ring, events);
         };
         let SyncWaiters { running, next, .. } = &mut self.syncs[volume][device as usize];
@@ -690,9 +697,15 @@ fn area_of(operation: &DiskOperation) -> Area {
     *area
 }
 
-fn plan_steps(disk: &OpenStores, operation: DiskOperation, pool: &BufferPool) -> JobSteps {
+fn plan_steps(disk: &OpenStores, mut operation: DiskOperation, pool: &BufferPool) -> JobSteps {
     use DiskOperation::{Flush, Read, Write, Zero};
-    let device = Device::of(disk, area_of(&operation));
+    let device = match &mut operation {
+        Read { offset, .. } | Write { offset, .. } if *offset >= OWN_DISK_OFFSET && disk.checksums.is_some() => {
+            *offset -= OWN_DISK_OFFSET;
+            Device::Checksums
+        }
+        other => Device::of(disk, area_of(other)),
+    };
     let file = device.file(disk).descriptor().clone();
     let block_bytes = u64::from(device.file(disk).offset_alignment());
     let (_, offset, length) = describe(&operation);

@@ -2,6 +2,7 @@
 
 pub(crate) mod abandoned;
 pub(super) mod backing;
+pub(super) mod checked_disk;
 pub(super) mod checkpoint_image;
 pub(super) mod copy_before_write;
 pub(super) mod diskless_reasons;
@@ -13,4 +14,5 @@ pub(super) mod reattach;
 pub(super) mod size_record;
 pub(super) mod snapshot_copy;
 pub(super) mod snapshot_store;
+mod snapshot_table;
 pub(super) mod store_watch;

@@ -15,9 +15,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::copy_before_write::{Image, ImageResult, ImageStore, PIECE_BYTES, read_disk};
+use super::checked_disk::{CheckedData, CheckedDisk};
+use super::copy_before_write::{Image, ImageResult, ImageStore, PIECE_BYTES};
+use super::snapshot_table::SnapshotTable;
+use crate::checksums::{Anchor, Entry};
 use crate::io::block_file::{BlockFile, Mode};
-use crate::io::buffer::BufferPool;
 use crate::io::reflink;
 use crate::model::ids::Ticket;
 use crate::model::zeroes::is_zero;
@@ -40,13 +42,15 @@ pub(crate) struct CopyTarget {
     pub(crate) is_zeroed: bool,
     /// Whether the disk is a sparse file that may share the extents of the volume.
     pub(crate) may_clone: bool,
+    /// The checksum table to write on the disk. The caller stores the anchor afterwards.
+    pub(crate) table: Option<Anchor>,
     /// The offset below which everything is copied.
     pub(crate) progress: Arc<AtomicU64>,
 }
 
 /// Starts the copy. It ends with `ImageResult::Complete`; the caller then syncs the target.
 pub(in crate::engine) fn begin(
-    (disk, pool): (BlockFile, BufferPool),
+    disk: CheckedDisk,
     target: CopyTarget,
     in_flight: BTreeSet<Ticket>,
     report: impl Fn(ImageResult) + Send + 'static,
@@ -55,14 +59,16 @@ pub(in crate::engine) fn begin(
     let open = move || {
         // Direct I/O, because a held write must not wait for the kernel to throttle dirty pages.
         let file = BlockFile::open(&target.path, Mode { direct: true, ..Mode::default() }).map_err(io::Error::other)?;
-        Ok(SnapshotCopy { disk, pool, file, copied_ahead: Changes::new(target.bytes), position: 0, target })
+        Ok(SnapshotCopy::new(disk, file, target))
     };
     Image::begin(everything, open, in_flight, report)
 }
 
 struct SnapshotCopy {
-    disk: BlockFile,
-    pool: BufferPool,
+    disk: CheckedDisk,
+    table: Option<SnapshotTable>,
+    /// False once healing has taken too long. A block that is not healed keeps its entry, and so stays damaged.
+    may_heal: bool,
     target: CopyTarget,
     file: BlockFile,
     /// Everything below this offset is copied.
@@ -83,38 +89,87 @@ fn try_clone(disk: &BlockFile, file: &BlockFile, target: &mut CopyTarget, bytes:
 }
 
 impl SnapshotCopy {
-    /// Clones a range from `position` on that has few extents and no copied granule. Returns its end, or `None` if it is
-    /// no longer than a piece or the clone has failed.
-    fn clone_long_range(&mut self) -> Option<u64> {
+    fn new(disk: CheckedDisk, file: BlockFile, target: CopyTarget) -> Self {
+        let (table, copied_ahead) = (target.table.map(SnapshotTable::new), Changes::new(target.bytes));
+        Self { disk, table, may_heal: true, target, file, position: 0, copied_ahead }
+    }
+
+    /// The end of a range from `position` on that has few extents and no copied granule. `None` if it is no longer than a
+    /// piece, or cannot be cloned.
+    fn long_clone_end(&self) -> Option<u64> {
         let start = Some(self.position).filter(|_| self.target.may_clone)?;
         let end = self.target.bytes.min(start + CLONE_BYTES_MAX);
         let end = self.copied_ahead.within(start..end).next().map_or(end, |copied| copied.start);
-        let end = reflink::short_clone_end(self.disk.descriptor().as_fd(), &(start..end)).ok()?;
+        let end = reflink::short_clone_end(self.disk.file.descriptor().as_fd(), &(start..end)).ok()?;
         let end = end - end % GRANULE_BYTES;
-        (end > start + PIECE_BYTES && try_clone(&self.disk, &self.file, &mut self.target, &(start..end))).then_some(end)
+        (end > start + PIECE_BYTES).then_some(end)
+    }
+
+    /// The parts of a range that are not copied yet.
+    fn missing(&self, bytes: Range<u64>) -> Vec<Range<u64>> {
+        let (mut start, end) = (bytes.start.max(self.position).min(bytes.end), bytes.end);
+        let copied = self.copied_ahead.within(start..end).chain(std::iter::once(end..end));
+        copied
+            .map(|copied| std::mem::replace(&mut start, copied.end)..copied.start)
+            .filter(|it| !it.is_empty())
+            .collect()
+    }
+
+    fn record(&mut self, bytes: &Range<u64>, entries: Vec<Entry>) {
+        if let Some(table) = &mut self.table {
+            table.record(bytes, entries);
+        }
+    }
+
+    /// Clones a missing range with its entries. Returns false if it must be copied.
+    fn clone_range(&mut self, bytes: &Range<u64>) -> io::Result<bool> {
+        if self.target.may_clone {
+            let entries = self.disk.entries(bytes)?;
+            if try_clone(&self.disk.file, &self.file, &mut self.target, bytes) {
+                self.record(bytes, entries);
+            }
+        }
+        Ok(self.target.may_clone)
+    }
+
+    /// Records the entries of a hole, whose data needs no copy.
+    fn skip_hole(&mut self, hole: Range<u64>) -> io::Result<()> {
+        for missing in if self.table.is_some() { self.missing(hole) } else { Vec::new() } {
+            self.record(&missing, self.disk.entries(&missing)?);
+        }
+        Ok(())
+    }
+
+    /// The end of the hole that contains `piece`, as far as one step may skip it.
+    fn hole_end(&self, piece: &Range<u64>) -> io::Result<u64> {
+        let data = self.disk.file.next_data(piece.end).map_err(io::Error::other)?;
+        let most = if self.table.is_some() { piece.end + CLONE_BYTES_MAX } else { u64::MAX };
+        let end = data.map_or(most, |data| data.start.min(most)).clamp(piece.end, self.target.bytes);
+        let end = self.disk.allowed_end(&(piece.end..end));
+        Ok(piece.end.max(end - end % GRANULE_BYTES))
     }
 
     /// Copies the granules of `piece` that are not copied yet. Returns whether that took any I/O.
-    fn copy_missing(&mut self, piece: Range<u64>) -> io::Result<bool> {
-        let (mut start, end) = (piece.start.max(self.position).min(piece.end), piece.end);
+    fn copy_missing(&mut self, piece: Range<u64>, may_heal: &mut bool) -> io::Result<bool> {
         let mut has_read = false;
-        for copied in self.copied_ahead.within(start..end).chain(std::iter::once(end..end)) {
-            let missing = start..copied.start;
-            start = copied.end;
-            if missing.is_empty() || self.target.is_zeroed && self.disk.is_hole(&missing) {
+        for missing in self.missing(piece) {
+            if self.target.is_zeroed && self.disk.is_hole(&missing) {
+                self.skip_hole(missing)?;
                 continue;
             }
             has_read = true;
-            if try_clone(&self.disk, &self.file, &mut self.target, &missing) {
+            if self.clone_range(&missing)? {
                 continue;
             }
-            let mut buffer = read_disk(&self.disk, &self.pool, missing.clone())?;
+            let CheckedData { data: mut buffer, entries, .. } =
+                self.disk.read_and_heal(&missing, |_| true, may_heal)?;
+            self.record(&missing, entries);
             if self.target.is_zeroed && is_zero(&buffer) {
                 continue;
             }
             let length = buffer.len().next_multiple_of(self.file.offset_alignment() as usize);
             if length > buffer.len() {
-                let mut padded = self.pool.take_zeroed(length);
+                let mut padded = self.disk.pool.take_zeroed(length);
                 padded[..buffer.len()].copy_from_slice(&buffer);
                 buffer = padded;
             }
@@ -126,7 +181,8 @@ impl SnapshotCopy {
 
 impl ImageStore for SnapshotCopy {
     fn save(&mut self, piece: Range<u64>) -> io::Result<bool> {
-        let has_read = self.copy_missing(piece.clone())?;
+        // The held write has the range lock that healing would need.
+        let has_read = self.copy_missing(piece.clone(), &mut false)?;
         self.copied_ahead.mark(piece);
         Ok(has_read)
     }
@@ -144,14 +200,22 @@ impl ImageStore for SnapshotCopy {
         let piece = self.position..bytes.min(self.position + PIECE_BYTES);
         self.position = if self.target.is_zeroed && self.disk.is_hole(&piece) {
             // A granule in the hole was either copied before it was trimmed, or has been a hole all along.
-            let data = self.disk.next_data(piece.end).map_err(io::Error::other)?;
-            data.map_or(bytes, |data| data.start - data.start % GRANULE_BYTES).clamp(piece.end, bytes)
-        } else if let Some(end) = self.clone_long_range() {
+            let end = self.hole_end(&piece)?;
+            self.skip_hole(piece.start..end)?;
+            end
+        } else if let Some(end) = self.long_clone_end()
+            && self.clone_range(&(piece.start..end))?
+        {
             end
         } else {
-            self.copy_missing(piece.clone())?;
+            let mut may_heal = self.may_heal;
+            self.copy_missing(piece.clone(), &mut may_heal)?;
+            self.may_heal = may_heal;
             piece.end
         };
+        for (offset, bytes) in self.table.iter_mut().flat_map(|table| table.take_writes(self.position == bytes)) {
+            self.file.write_at(&self.disk.pool.copy_of(&bytes), offset).map_err(io::Error::other)?;
+        }
         self.target.progress.store(self.position, Ordering::Relaxed);
         Ok(self.position < bytes)
     }
@@ -165,6 +229,7 @@ mod tests {
 
     use super::super::copy_before_write::whole_granules;
     use super::*;
+    use crate::io::buffer::BufferPool;
 
     /// The volume ends inside a granule.
     const BYTES: u64 = 5 * PIECE_BYTES + 4096;
@@ -189,9 +254,8 @@ mod tests {
             let [disk, file] = [&source, &path].map(|path| BlockFile::open(path, Mode::default()).unwrap());
             // On a file system without reflinks, the first clone fails.
             let (may_clone, progress) = (may_clone && is_zeroed, Arc::default());
-            let target = CopyTarget { id: 1, path: path.clone(), bytes: BYTES, is_zeroed, may_clone, progress };
-            let (pool, copied_ahead) = (BufferPool::new(), Changes::new(BYTES));
-            let mut copy = SnapshotCopy { disk, pool, target, file, position: 0, copied_ahead };
+            let target = CopyTarget { id: 1, path: path.clone(), bytes: BYTES, is_zeroed, may_clone, table: None, progress };
+            let mut copy = SnapshotCopy::new(CheckedDisk::new(disk, BufferPool::new()), file, target);
             for (at, bytes, continues) in writes {
                 copy.save(whole_granules(at..at + bytes, BYTES)).unwrap();
                 write(at, bytes, 2).unwrap();

@@ -8,6 +8,7 @@
 //! Invariants: at most one query advances per pass of the loop, so reads and writes are not starved. At most one hole
 //! search is in flight. If the disk cannot report holes, fails or hangs, the reply is "data", which is always valid.
 //!
+//! A search includes the check of its holes against the checksum table.
 //! `replica::request::block_status` decides when a hole can be trusted.
 
 use std::collections::VecDeque;
@@ -54,6 +55,8 @@ enum HoleSearch {
 pub(in crate::engine) struct BlockStatusQueue {
     waiting: VecDeque<PendingQuery>,
     search: HoleSearch,
+    /// The volume and the holes that the search has found, until they are passed on to be checked.
+    unchecked: Option<(usize, Vec<Range<u64>>)>,
 }
 
 impl BlockStatusQueue {
@@ -62,10 +65,24 @@ impl BlockStatusQueue {
     }
 
     pub(in crate::engine) fn on_holes_found(&mut self, completion: Completion) {
-        match (&mut self.search, completion.result) {
-            (HoleSearch::Searching { found, .. }, Ok(Outcome::Holes(holes))) => *found = Some(holes),
-            (HoleSearch::Searching { found, .. }, _) => *found = Some(Vec::new()),
-            (HoleSearch::Idle | HoleSearch::Abandoned, _) => self.search = HoleSearch::Idle,
+        match (&self.search, completion.result) {
+            (HoleSearch::Searching { pending, .. }, Ok(Outcome::Holes(holes))) if !holes.is_empty() => {
+                self.unchecked = Some((pending.volume, holes))
+            }
+            _ => self.on_holes_checked(Vec::new()),
+        }
+    }
+
+    /// Returns holes, with their volume, for which the caller must call `on_holes_checked`.
+    pub(in crate::engine) fn take_unchecked_holes(&mut self) -> Option<(usize, Vec<Range<u64>>)> {
+        self.unchecked.take()
+    }
+
+    /// Ends the search with the holes in which the checksum table expects no data.
+    pub(in crate::engine) fn on_holes_checked(&mut self, holes: Vec<Range<u64>>) {
+        match &mut self.search {
+            HoleSearch::Searching { found, .. } => *found = Some(holes),
+            HoleSearch::Idle | HoleSearch::Abandoned => self.search = HoleSearch::Idle,
         }
     }
 

@@ -3,7 +3,7 @@
 use super::shutdown::stopping_refusal;
 use super::{ResourceLoop, checkpoints};
 use crate::control::refusal::ConfigurationRefusal;
-use crate::engine::disk::backing::OpenStores;
+use crate::engine::disk::backing::{OpenStores, open_checksum_disk};
 use crate::engine::disk::diskless_reasons::DiskCommand;
 use crate::engine::disk::{reattach, size_record};
 use crate::engine::handle::{Control, ReplyCallback};
@@ -41,6 +41,7 @@ impl ResourceLoop {
         let minor = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.minor);
         let kept = self.spec.state_dir.as_ref().map(|directory| size_record::file(directory, minor));
         let checkpoints = self.checkpoints_file(volume);
+        let checksum_disk = self.checksums.own_disk(volume);
         let inspect = self.store_inspector(volume, force);
         let helper = std::thread::Builder::new().name("attach".to_owned()).spawn(move || {
             let opened = OpenStores::open(&paths, direct, timeout).and_then(|opened| {
@@ -49,6 +50,7 @@ impl ResourceLoop {
                 }
                 let remembered = kept.and_then(|kept| size_record::read(&kept, &paths.data));
                 Ok(Box::new(OpenStores {
+                    checksums: checksum_disk.map(|path| open_checksum_disk(&path, direct, timeout)).transpose()?,
                     recorded_sizes: remembered,
                     inspected: Some(Box::new(inspect(&opened))),
                     checkpoints: checkpoints.as_deref().and_then(checkpoints::take_saved),
@@ -110,11 +112,12 @@ impl ResourceLoop {
                 if is_watched || !self.spec.settings.volumes[volume].disk_timeout.is_zero() {
                     // The loop cannot detect a hung disk while it is blocked on the disk itself.
                     opened.inline = Punted::None;
-                    opened.metadata.iter().chain([&opened.data]).for_each(BlockFile::avoid_blocking_submissions);
+                    opened.files().for_each(BlockFile::avoid_blocking_submissions);
                 }
                 self.on_stores_opened(volume, &mut opened);
                 let facts = opened.facts();
                 self.disks.install(volume, *opened, &mut self.ring);
+                self.apply_checksum_options(volume);
                 self.reasons.on_opened(id);
                 self.events.push_back(Event::Command { id, command: Command::Attach { volume, facts } });
             }

@@ -100,12 +100,11 @@ impl ResourceLoop {
         let mut changes = self.resource.checkpoints(volume).clone();
         changes.remove(&id);
         let source = ImageSource {
-            disk: self.disks.data(volume).expect("an UpToDate volume has a data device").clone(),
+            disk: self.checked_disk(volume).expect("an UpToDate volume has a data device"),
             bytes: self.resource.device_sectors(volume) * SECTOR_BYTES,
             needed: since.and_then(|since| changes.get(&since).cloned()).unwrap_or_else(|| Changes::new(0)),
             changes,
             scratch_spec: self.spec.undo.clone().ok_or_else(|| refusal("there is no state directory"))?,
-            pool: self.pool.clone(),
         };
         let mailbox = self.mailbox.clone();
         let mut in_flight = self.disks.tickets_in_flight(volume);

@@ -56,6 +56,8 @@ impl ResourceLoop {
             Control::Command { id, command, callback } => self.on_command(id, command, callback),
             Control::Digests { id, digests } => self.resource.stage_digests(id, digests),
             Control::Automatic(automatic) => self.resource.set_automatic_options(automatic),
+            Control::Checksums(specs) => self.set_checksums(specs),
+            Control::Table { volume, call } => self.on_table_call(volume, call),
             Control::DiskReason { volume, message: text } => self.reasons.set(volume, Some(text)),
             Control::SharedPort(message) => self.on_shared_port(message),
             Control::Ublk(message) => {

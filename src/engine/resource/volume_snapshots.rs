@@ -10,6 +10,7 @@ use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use super::ResourceLoop;
+use crate::checksums::{Amendment, Request};
 use crate::control::refusal::ConfigurationRefusal;
 use crate::engine::disk::copy_before_write::{Image, ImageResult, hold_limit};
 use crate::engine::disk::snapshot_copy::{self, CopyTarget};
@@ -36,6 +37,8 @@ pub(crate) enum SnapshotRequest {
     ResumeWrites(ReplyCallback),
     /// Copies the volume as it is when `begun` is called. `finished` follows if `begun` reports success.
     Copy { target: CopyTarget, begun: ReplyCallback, finished: ReplyCallback },
+    /// Writes the checksum table and closes its regions, so that a snapshot of the whole disk needs no recovery.
+    CloseChecksums(ReplyCallback),
     /// Ends the copy with this id, if it still runs.
     CancelCopy(u64),
     /// Replaces the exported snapshots, and closes the clients of the others. The callback gets each one's first URI.
@@ -125,6 +128,11 @@ impl ResourceLoop {
                 callback(if was_intact { Ok(()) } else { Err(refusal("the pause of writes ended too early")) });
             }
             SnapshotRequest::Copy { target, begun, finished } => begun(self.begin_copy(target, finished)),
+            SnapshotRequest::CloseChecksums(callback) => self.query_table(
+                VOLUME,
+                Request::Amend(Amendment::CloseAll),
+                Box::new(|_, result| callback(result.map(drop).map_err(|error| refusal(error.to_string())))),
+            ),
             SnapshotRequest::CancelCopy(id) => {
                 if self.volume_snapshots.copy.as_ref().is_some_and(|copy| copy.id == id) {
                     self.fail_snapshot_copy("the copy was cancelled");
@@ -213,13 +221,12 @@ impl ResourceLoop {
         if self.volume_snapshots.copy.is_some() {
             return Err(refusal("another snapshot is still being copied"));
         }
-        let disk = self.disks.data(VOLUME).filter(|_| self.resource.volume_facts(VOLUME).disk == DiskState::UpToDate);
-        let disk = disk.ok_or_else(|| refusal("the disk is not UpToDate"))?.clone();
+        let disk = self.checked_disk(VOLUME).filter(|_| self.resource.volume_facts(VOLUME).disk == DiskState::UpToDate);
+        let disk = disk.ok_or_else(|| refusal("the disk is not UpToDate"))?;
         let (id, mailbox) = (target.id, self.mailbox.clone());
         let report = move |result| mailbox.send_blocking(Control::Snapshot(SnapshotMessage::Copied(id, result)));
-        let image =
-            snapshot_copy::begin((disk, self.pool.clone()), target, self.disks.tickets_in_flight(VOLUME), report)
-                .map_err(|error| refusal(format!("cannot start a thread for an image: {error}")))?;
+        let image = snapshot_copy::begin(disk, target, self.disks.tickets_in_flight(VOLUME), report)
+            .map_err(|error| refusal(format!("cannot start a thread for an image: {error}")))?;
         let hold_limit = hold_limit(&self.spec.settings);
         self.volume_snapshots.copy = Some(RunningCopy { id, image, hold_limit, finished });
         self.volume_snapshots.has_copied = true;

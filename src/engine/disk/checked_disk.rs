@@ -1,0 +1,132 @@
+//! Checked reads of an attached disk, for the thread of an image.
+//!
+//! The thread reads the data itself, and asks the event loop for the entries. That is exact for the granules that the
+//! image has not saved yet, because all writes to them are held. Only healing passes, so the entries are fetched first.
+
+use std::io;
+use std::ops::Range;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use crate::checksums::{Entry, Outcome, Request, Verdict, block_crc, blocks_of};
+use crate::io::block_file::BlockFile;
+use crate::io::buffer::{AlignedBuffer, BufferPool};
+use crate::model::units::BLOCK_BYTES;
+use crate::replica::event::DiskError;
+
+/// How long the thread waits for healing. That needs the block's range lock, which a held write may have, and a write
+/// that is held for 5 s ends the image.
+const HEALING_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A request from an image's thread to the event loop.
+pub(in crate::engine) enum TableCall {
+    Query(Request, mpsc::Sender<Result<Outcome, DiskError>>),
+    /// Resolves these bytes with the other copies, and then drops the sender.
+    Heal(Range<u64>, mpsc::Sender<()>),
+}
+
+/// Data with its entries.
+pub(super) struct CheckedData {
+    pub(super) data: AlignedBuffer,
+    /// Empty if the disk has no table.
+    pub(super) entries: Vec<Entry>,
+    /// The byte ranges that contradict their entries.
+    suspect: Vec<Range<u64>>,
+    first_damaged: Option<u64>,
+}
+
+pub(in crate::engine) struct CheckedDisk {
+    pub(super) file: BlockFile,
+    pub(super) pool: BufferPool,
+    table: Option<Box<dyn Fn(TableCall) + Send>>,
+}
+
+impl CheckedDisk {
+    pub(in crate::engine) fn new(file: BlockFile, pool: BufferPool) -> Self {
+        Self { file, pool, table: None }
+    }
+
+    pub(in crate::engine) fn with_table(self, call: impl Fn(TableCall) + Send + 'static) -> Self {
+        Self { table: Some(Box::new(call)), ..self }
+    }
+
+    fn query(&self, request: Request) -> io::Result<Outcome> {
+        let Some(call) = &self.table else { return Ok(Outcome::Done) };
+        let (sender, reply) = mpsc::channel();
+        call(TableCall::Query(request, sender));
+        reply.recv().map_err(|_| io::Error::other("the resource is going down"))?.map_err(io::Error::other)
+    }
+
+    /// The entries of a byte range. Empty if the disk has no table.
+    pub(super) fn entries(&self, bytes: &Range<u64>) -> io::Result<Vec<Entry>> {
+        let outcome = self.query(Request::Entries(blocks_of(bytes)))?;
+        Ok(if let Outcome::Entries(entries) = outcome { entries } else { Vec::new() })
+    }
+
+    /// The parts of the file's holes in which the table expects no data.
+    pub(super) fn allowed_holes(&self, holes: Vec<Range<u64>>) -> Vec<Range<u64>> {
+        match self.query(Request::Holes(holes.clone())) {
+            Ok(Outcome::Holes(allowed)) => allowed,
+            Ok(_) => holes,
+            Err(_) => Vec::new(),
+        }
+    }
+
+    /// The offset at which the table first expects data in a hole of the file, or else the hole's end.
+    pub(super) fn allowed_end(&self, hole: &Range<u64>) -> u64 {
+        let allowed = self.allowed_holes(vec![hole.clone()]);
+        allowed.first().filter(|first| first.start == hole.start).map_or(hole.start, |first| first.end)
+    }
+
+    pub(super) fn is_hole(&self, bytes: &Range<u64>) -> bool {
+        self.file.is_hole(bytes) && self.allowed_end(bytes) == bytes.end
+    }
+
+    /// Reads whole granules, and checks each block whose offset `is_stable`.
+    pub(super) fn read(&self, bytes: &Range<u64>, is_stable: impl Fn(u64) -> bool) -> io::Result<CheckedData> {
+        let (entries, length) = (self.entries(bytes)?, (bytes.end - bytes.start) as usize);
+        // The volume may end within a block of its store or of its table.
+        let unit = if entries.is_empty() { self.file.offset_alignment() as usize } else { BLOCK_BYTES as usize };
+        let mut data = self.pool.take(length.next_multiple_of(unit));
+        self.file.read_at(&mut data, bytes.start).map_err(io::Error::other)?;
+        let (mut suspect, mut first_damaged) = (Vec::<Range<u64>>::new(), None);
+        let blocks = bytes.clone().step_by(unit).zip(data.chunks(unit)).zip(&entries);
+        for ((at, block), entry) in blocks.filter(|((at, _), entry)| **entry != Entry::Unknown && is_stable(*at)) {
+            let (verdict, end) = (entry.verdict(block_crc(block)), bytes.end.min(at + BLOCK_BYTES));
+            match suspect.last_mut() {
+                _ if verdict == Verdict::Good => {}
+                Some(last) if last.end == at => last.end = end,
+                _ => suspect.push(at..end),
+            }
+            first_damaged = first_damaged.or((verdict == Verdict::Damaged).then_some(at));
+        }
+        data.resize(length);
+        Ok(CheckedData { data, entries, suspect, first_damaged })
+    }
+
+    /// As `read`, but suspect blocks are first healed if `may_heal`. That becomes false when healing takes too long.
+    pub(super) fn read_and_heal(
+        &self,
+        bytes: &Range<u64>,
+        is_stable: impl Fn(u64) -> bool,
+        may_heal: &mut bool,
+    ) -> io::Result<CheckedData> {
+        let first = self.read(bytes, &is_stable)?;
+        let Some(call) = self.table.as_ref().filter(|_| *may_heal && !first.suspect.is_empty()) else {
+            return Ok(first);
+        };
+        let (sender, done) = mpsc::channel();
+        first.suspect.into_iter().for_each(|run| call(TableCall::Heal(run, sender.clone())));
+        drop(sender);
+        *may_heal = done.recv_timeout(HEALING_TIMEOUT) != Err(RecvTimeoutError::Timeout);
+        self.read(bytes, is_stable)
+    }
+}
+
+impl CheckedData {
+    /// The data, unless a checked block is damaged.
+    pub(super) fn undamaged(self) -> io::Result<AlignedBuffer> {
+        let Some(at) = self.first_damaged else { return Ok(self.data) };
+        Err(io::Error::other(format!("the block at byte {at} is damaged and could not be healed; see `shimai why`")))
+    }
+}

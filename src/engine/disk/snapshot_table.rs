@@ -1,0 +1,81 @@
+//! Builds the checksum table of a copied snapshot from the volume's entries, which arrive in any order.
+//!
+//! The entries are carried over and never recomputed, so that damage stays detectable.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use crate::checksums::{Anchor, Entry, TableWriter};
+use crate::model::units::BLOCK_BYTES;
+
+pub(super) struct SnapshotTable {
+    anchor: Anchor,
+    writer: TableWriter,
+    /// By first block, the length and the entries of each run after `current`. A run of equal entries keeps only one.
+    ahead: BTreeMap<u64, (usize, Vec<Entry>)>,
+    /// The entries from the start of `region` on.
+    current: Vec<Entry>,
+    region: u64,
+}
+
+impl SnapshotTable {
+    pub(super) fn new(anchor: Anchor) -> Self {
+        Self { anchor, writer: TableWriter::new(anchor), ahead: BTreeMap::new(), current: Vec::new(), region: 0 }
+    }
+
+    /// Records the entries of a range that is not empty, once. Missing entries are unknown.
+    pub(super) fn record(&mut self, bytes: &Range<u64>, mut entries: Vec<Entry>) {
+        let length = (bytes.end - bytes.start).div_ceil(BLOCK_BYTES) as usize;
+        entries.resize(length, Entry::Unknown);
+        if !bytes.end.is_multiple_of(BLOCK_BYTES) && !entries[length - 1].is_bad() {
+            // The checksum of a short last block includes bytes that are not copied.
+            entries[length - 1] = Entry::Unknown;
+        }
+        if entries.iter().all(|entry| *entry == entries[0]) {
+            entries = vec![entries[0]];
+        }
+        self.ahead.insert(bytes.start / BLOCK_BYTES, (length, entries));
+    }
+
+    /// Returns the writes for the regions that are now complete, or for the rest of the table if `is_last`.
+    pub(super) fn take_writes(&mut self, is_last: bool) -> Vec<(u64, Vec<u8>)> {
+        let (size, mut writes) = (self.anchor.geometry.region_blocks(), Vec::new());
+        while let Some((length, entries)) = self.ahead.remove(&(self.region * size + self.current.len() as u64)) {
+            self.current.extend(entries.iter().cycle().take(length));
+            while self.current.len() as u64 >= size {
+                writes.extend(self.writer.region(self.region, self.current.drain(..size as usize).as_slice()));
+                self.region += 1;
+            }
+        }
+        if is_last {
+            writes.extend(self.writer.region(self.region, &self.current));
+            writes.push(self.writer.finish());
+        }
+        writes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checksums::{Geometry, TableReader};
+
+    #[test]
+    fn entries_that_arrive_out_of_order_are_stored_in_place() {
+        let geometry = Geometry::new(1, 1).unwrap();
+        let mut disk = vec![0; geometry.usable_bytes_for(20 * BLOCK_BYTES) as usize];
+        let anchor = Anchor::at_end(7, disk.len() as u64, geometry).unwrap();
+        let expected: Vec<_> =
+            (0..20).map(|block| if block < 3 { Entry::Bad(9) } else { Entry::Sure(block) }).collect();
+        let mut table = SnapshotTable::new(anchor);
+        for (start, end) in [(3, 17), (0, 3), (17, 20)] {
+            table.record(&(start as u64 * BLOCK_BYTES..end as u64 * BLOCK_BYTES), expected[start..end].to_vec());
+            for (offset, bytes) in table.take_writes(end == 20) {
+                disk[offset as usize..][..bytes.len()].copy_from_slice(&bytes);
+            }
+        }
+        let read = |bytes: Range<u64>| Ok::<_, ()>(disk[bytes.start as usize..bytes.end as usize].to_vec());
+        let reader = TableReader::new(anchor, &read(anchor.map_bytes()).unwrap());
+        assert_eq!((0..3).flat_map(|region| reader.entries(region, read).unwrap()).collect::<Vec<_>>(), expected);
+    }
+}
