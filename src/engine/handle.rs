@@ -18,6 +18,7 @@ use super::shared_port::{ExportSource, SharedPortMessage};
 use super::specification::{Extensions, PeerAddresses, ResourceSpec};
 use crate::control::causes::Causes;
 use crate::control::checkpoint::CheckpointStatus;
+use crate::control::checksums::ChecksumStatus;
 use crate::control::copies::CopyStatus;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
@@ -118,6 +119,8 @@ pub(crate) struct Inspection {
     pub(crate) status: ResourceStatus,
     pub(crate) vitals: Vitals,
     pub(crate) causes: Causes,
+    /// One for each volume whose disk has checksums.
+    pub(crate) checksums: Vec<ChecksumStatus>,
     /// `None` for a pair.
     pub(crate) copies: Option<CopyStatus>,
 }
@@ -130,6 +133,8 @@ pub(super) enum Control {
     Digests { id: CommandId, digests: Vec<Digests> },
     /// The options that the replica may choose by itself.
     Automatic(crate::replica::AutomaticOptions),
+    /// The scrub options, by volume.
+    Scrub(Vec<crate::replica::ScrubOptions>),
     /// The checksum options, by volume.
     Checksums(Vec<super::ChecksumSpec>),
     /// A request from an image's thread about a volume's checksums.
@@ -347,6 +352,11 @@ impl ResourceHandle {
     /// Sets the checksum options, by volume. An attached disk gains or loses its table in the background.
     pub(crate) fn set_checksums(&self, specs: Vec<super::ChecksumSpec>) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Checksums(specs))
+    }
+
+    /// Sets the scrub options, by volume.
+    pub(crate) fn set_scrub_options(&self, options: Vec<crate::replica::ScrubOptions>) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Scrub(options))
     }
 
     /// Serves or closes a ublk device.

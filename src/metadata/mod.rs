@@ -19,6 +19,7 @@ pub mod flags;
 pub(crate) mod label;
 pub mod layout;
 pub mod probe;
+pub(crate) mod scrub_record;
 pub mod superblock;
 
 /// Bytes in every unit of metadata: superblock, activity record, bitmap page.

@@ -24,6 +24,7 @@
 //! | `disk` | Local I/O, the order of metadata writes, attach, detach, resize and checkpoints |
 //! | `receiver` | The peer's writes and reads on the local disk |
 //! | `resync` | The bitmap exchange, and copying out-of-sync blocks |
+//! | `healing` | Healing blocks that fail their checksums, and the scrub |
 //! | `undo` | Undo snapshots of data that a resync or a repair overwrites |
 //! | `progress` | Finding hung and slow copies, and deciding when they return |
 //! | `lease` | The reply gate, the in-sync set and the cluster handshake |
@@ -46,6 +47,7 @@ mod automatic;
 mod connection;
 mod disk;
 mod dispatch;
+mod healing;
 mod index;
 mod invariants;
 mod lease;
@@ -77,6 +79,8 @@ pub(crate) use connection::digests;
 pub use disk::checkpoints;
 pub(crate) use disk::store;
 pub(crate) use dispatch::checksums::ChecksumDriver;
+#[doc(hidden)]
+pub use healing::ScrubOptions;
 pub use lease::cluster_handshake::{Expectation, Precedence};
 pub use lease::in_sync_set::LostCopy;
 pub use lease::reply_gate::Grant;
@@ -284,6 +288,8 @@ impl Resource {
             Owner::Comparison(key) => self.continue_comparison(key),
             Owner::Repair(key) => self.continue_repair_run(key),
             Owner::LockedRead(id) => self.on_read_locked(id),
+            // Healing polls its locks in the same pass.
+            Owner::Healing => {}
         }
     }
 }

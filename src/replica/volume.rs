@@ -13,6 +13,7 @@ use crate::replica::disk::metadata_writer::Then;
 use crate::replica::disk::slots::MemoryMarks;
 use crate::replica::disk::state::Backing;
 use crate::replica::disk::store::Store;
+use crate::replica::healing::Healing;
 use crate::replica::index::{IndexVec, KeyedSlab, PeerWriteKey, VolumeIndex, WriteKey};
 use crate::replica::range_locks::{RangeLocks, ReadyQueue};
 use crate::replica::receiver::PeerReadKey;
@@ -43,6 +44,8 @@ pub(super) enum Owner {
     Repair(RunKey),
     /// A read for the verify or the repair of a multi-copy volume, with its id.
     LockedRead(u64),
+    /// Blocks that are being healed, or reported to a peer that heals them.
+    Healing,
 }
 
 /// Counters for status; sectors and operations since the volume came up.
@@ -82,6 +85,7 @@ pub(super) struct Volume {
     pub(super) receiver: VolumeReceiver,
     pub(super) generations: VolumeGenerations,
     pub(super) verify: VolumeVerify,
+    pub(super) healing: Healing,
 }
 
 impl Volume {
@@ -111,6 +115,7 @@ impl Volume {
             receiver: VolumeReceiver::default(),
             generations: VolumeGenerations::new(),
             verify: VolumeVerify::default(),
+            healing: Healing::default(),
         }
     }
 
@@ -152,7 +157,8 @@ impl Volume {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        earlier(earlier(self.backing.next_deadline(), self.generations.peer_uuid_deadline), self.checksum_deadline())
+let of_checksums = earlier(self.checksum_deadline(), self.healing.next_deadline());
+earlier(earlier(self.backing.next_deadline(), self.generations.peer_uuid_deadline), of_checksums)
     }
 
     /// Runs `then` once every bitmap page that is dirty now has been written.
@@ -180,6 +186,7 @@ pub(super) struct VolumeParts<'a> {
     pub(super) device_sectors: &'a mut u64,
     pub(super) receiver: &'a mut VolumeReceiver,
     pub(super) verify: &'a mut VolumeVerify,
+    pub(super) healing: &'a mut Healing,
 }
 
 impl Volume {
@@ -212,6 +219,7 @@ impl Volume {
             device_sectors: &mut self.device_sectors,
             receiver: &mut self.receiver,
             verify: &mut self.verify,
+            healing: &mut self.healing,
         }
     }
 }

@@ -11,6 +11,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::command::CommandNumber;
 use super::copy_message::CopyMessage;
 use super::framing::{Header, header_bytes};
+use super::healing_message::HealingMessage;
 use super::progress::ProgressMessage;
 use super::resync_message::ResyncMessage;
 use crate::model::ids::VolumeNumber;
@@ -32,6 +33,7 @@ pub(crate) enum Extension {
     /// It concerns the connection, whatever volume its header names.
     Progress(ProgressMessage),
     Copy(CopyMessage),
+    Healing(HealingMessage),
 }
 
 /// What a node reports of its disk record.
@@ -111,6 +113,11 @@ impl Extension {
                 out.put_u32(*offset);
                 None
             }
+            Self::Healing(message) => {
+                out.put_u8(9);
+                message.encode(out);
+                None
+            }
             Self::Copy(message) => {
                 out.put_u8(16);
                 message.encode(out);
@@ -142,6 +149,7 @@ impl Extension {
             1 => Self::Repair(body.try_get_u64().ok()?, RepairStep::decode(&mut body)?),
             2 => Self::NbdPortOffset(body.try_get_u32().ok()?),
             8 => Self::Resync(ResyncMessage::decode(&mut body)?),
+            9 => Self::Healing(HealingMessage::decode(&mut body)?),
             3 => Self::Progress(ProgressMessage::decode(&mut body)?),
             16 => Self::Copy(CopyMessage::decode(&mut body)?),
             _ => return None,

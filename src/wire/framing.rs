@@ -76,6 +76,8 @@ impl Features {
     pub(crate) const LOG_EXTENTS: Self = Self(1 << 18);
     /// shimai only, offered by a multi-copy resource: a session may carry `Findings`, `SaveBlocks` and checkpoints.
     pub(crate) const COPY_RECOVERY: Self = Self(1 << 17);
+    /// shimai only, offered by a resource that has or may get block checksums: healing messages may be sent.
+    pub(crate) const HEALING: Self = Self(1 << 16);
     /// shimai only: the node allocates no chunks of a thin volume for `Zeroes` that may deallocate.
     pub(crate) const THIN_ZEROES: Self = Self(1 << 21);
     /// The features that shimai offers by default.

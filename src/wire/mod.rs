@@ -23,6 +23,7 @@ mod fields;
 pub mod framing;
 mod handshake;
 mod hash;
+pub(crate) mod healing_message;
 mod introduction;
 pub mod packet;
 pub(crate) mod progress;

@@ -10,6 +10,7 @@ use serde_json::json;
 use tokio::sync::{RwLock, watch};
 
 use super::node::Node;
+use super::only_copy;
 use super::running::RunningResource;
 use crate::cluster::agent::tools::{self, AttributeScope};
 use crate::cluster::differences::{self as cluster, VerifyDifferences};
@@ -77,7 +78,10 @@ pub(in crate::daemon) async fn perform(
     for name in names {
         let work = async {
             let running = node.require(&name)?;
+            let is_only_copy = only_copy::is_checked_here(&running).await;
             match (running.rules(), subcommand) {
+                (_, Subcommand::VerifyAndWait) if is_only_copy => only_copy::verify(&running, request, out).await,
+                (_, Subcommand::Repair) if is_only_copy => only_copy::repair(&running, request, out).await,
                 (Rules::MultiCopy, _) => {
                     super::multi_copy::run_subcommand(&running, subcommand, request, out, &mut listed).await
                 }

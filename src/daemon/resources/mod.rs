@@ -13,6 +13,7 @@ pub(super) mod multi_copy;
 pub(super) mod nbd_ports;
 pub(super) mod node;
 pub(super) mod node_ids;
+mod only_copy;
 pub(super) mod open_ports;
 pub(super) mod operate;
 pub(super) mod options;

@@ -11,10 +11,11 @@ use crate::engine::checksum_cache::CacheShare;
 use crate::engine::disk::checked_disk::{CheckedDisk, TableCall};
 use crate::engine::handle::Control;
 use crate::io::block_file::BlockFile;
+use crate::io::clock;
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES, Sector, SectorRange};
-use crate::replica::ChecksumDriver;
 use crate::replica::event::DiskError;
+use crate::replica::{ChecksumDriver, ScrubOptions};
 
 /// How often a loop that is awake anyway adjusts its cache limits.
 const SHARE_INTERVAL: Duration = Duration::from_millis(100);
@@ -64,6 +65,13 @@ impl ResourceLoop {
         (0..self.spec.settings.volumes.len()).for_each(|volume| self.apply_checksum_options(volume));
     }
 
+    pub(super) fn set_scrub_options(&mut self, options: Vec<ScrubOptions>) {
+        for (volume, options) in (0..self.spec.settings.volumes.len()).zip(options) {
+            self.resource.set_scrub_options(self.now, volume, options, clock::time_of_day(), &mut self.actions);
+            self.perform_actions();
+        }
+    }
+
     /// Passes a volume's options to the replica.
     pub(super) fn apply_checksum_options(&mut self, volume: usize) {
         let ChecksumSpec { is_enabled, disk, cache_bytes } =
@@ -87,6 +95,9 @@ impl ResourceLoop {
             cache_pages: (cache_bytes / BLOCK_BYTES).max(256) as usize,
             ..ChecksumOptions::default()
         };
+        if is_enabled {
+            self.resource.offer_healing();
+        }
         self.resource.set_checksum_options(self.now, volume, options, &mut self.actions);
         self.perform_actions();
     }
@@ -114,8 +125,7 @@ impl ResourceLoop {
 
     fn take_checksum_reply(&mut self) -> Option<(u64, Result<Outcome, DiskError>)> {
         let mut volumes = 0..self.spec.settings.volumes.len();
-        let reply = volumes.find_map(|volume| ChecksumDriver::new(&mut self.resource, volume).take_reply());
-        reply.or_else(|| Some((self.resource.take_resolved()?, Ok(Outcome::Done))))
+        volumes.find_map(|volume| ChecksumDriver::new(&mut self.resource, volume).take_reply())
     }
 
     fn update_cache_share(&mut self, volume: usize) {
@@ -143,7 +153,7 @@ impl ResourceLoop {
             TableCall::Heal(Range { start, end }, done) => {
                 let id = self.checksums.register(Box::new(move |_, _| drop(done)));
                 let range = SectorRange::from_bytes(Sector(start / SECTOR_BYTES), end - start);
-                self.resource.resolve_blocks(self.now, volume, id, range, &mut self.actions);
+                ChecksumDriver::new(&mut self.resource, volume).heal(self.now, id, range, &mut self.actions);
                 self.perform_actions();
             }
         }

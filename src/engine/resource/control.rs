@@ -55,6 +55,7 @@ impl ResourceLoop {
         match message {
             Control::Command { id, command, callback } => self.on_command(id, command, callback),
             Control::Digests { id, digests } => self.resource.stage_digests(id, digests),
+            Control::Scrub(options) => self.set_scrub_options(options),
             Control::Automatic(automatic) => self.resource.set_automatic_options(automatic),
             Control::Checksums(specs) => self.set_checksums(specs),
             Control::Table { volume, call } => self.on_table_call(volume, call),
@@ -131,6 +132,9 @@ impl ResourceLoop {
                     status: self.status(),
                     vitals,
                     causes: self.causes(),
+                    checksums: (0..self.spec.settings.volumes.len())
+                        .filter_map(|it| self.resource.checksum_status(it))
+                        .collect(),
                     copies: self.resource.copy_status(self.now),
                 });
             }

@@ -58,7 +58,7 @@ pub(crate) enum CopyRequest {
 
 /// Creates the replica under the rules that the resource is started with.
 pub(super) fn new_replica(settings: &Settings, multi_copy: Option<&MultiCopySpec>) -> Resource {
-    match multi_copy {
+    let mut resource = match multi_copy {
         Some(spec) => {
             let mut settings = settings.clone();
             if spec.resync_hook.is_some() {
@@ -67,7 +67,12 @@ pub(super) fn new_replica(settings: &Settings, multi_copy: Option<&MultiCopySpec
             Resource::new_multi_copy(settings, spec.options.clone())
         }
         None => Resource::new(settings.clone()),
+    };
+    // The cluster can turn checksums on while the nodes stay connected.
+    if settings.is_managed || multi_copy.is_some() {
+        resource.offer_healing();
     }
+    resource
 }
 
 impl ResourceLoop {

@@ -4,6 +4,7 @@
 
 use super::ResourceLoop;
 use crate::control::causes::Causes;
+use crate::control::checksums::ChecksumStatus;
 use crate::control::copies::VerifyStatus;
 use crate::control::status::ResourceStatus;
 use crate::replica::VolumeCondition;
@@ -31,6 +32,8 @@ pub(crate) struct ObservedVolume {
     pub(crate) is_asynchronous: bool,
     /// The running or last verify of a multi-copy volume.
     pub(crate) verify: Option<VerifyStatus>,
+    /// `None` if the disk has no checksums.
+    pub(crate) checksums: Option<ChecksumStatus>,
 }
 
 /// Called on the resource's thread. It is dropped when that thread ends.
@@ -77,6 +80,7 @@ impl ResourceLoop {
                 error: self.reasons.of(index).filter(|_| !was_detached).map(str::to_owned),
                 was_detached,
                 is_asynchronous,
+                checksums: self.resource.checksum_status(index),
                 verify: copies.iter().flat_map(|it| &it.verify).find(|it| it.volume == number).cloned(),
             }
         };

@@ -34,6 +34,8 @@ pub(crate) struct VolumeCondition {
     /// When a verify of every block last ended.
     pub(crate) verified: Option<Instant>,
     verify_of_copies: Option<(bool, bool)>,
+    /// The number of bad blocks, and `Healing::condition`.
+    checksums: Option<(usize, [u64; 3])>,
 }
 
 impl Resource {
@@ -50,6 +52,7 @@ impl Resource {
             is_split_brain: self.split_brain(index.0).is_some(),
             verified: self.verified_at(index),
             verify_of_copies: self.rules.verify_condition(index),
+            checksums: volume.checksums().map(|layer| (layer.bad_blocks().len(), volume.healing.condition())),
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::why::Explanation;
+use super::why::{Explanation, checksums};
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::time::Instant;
 use crate::replica::Resource;
@@ -37,7 +37,9 @@ impl Resource {
             ]
         };
         let port = self.peers.nbd_port_mismatch(&self.connection).filter(|_| volume == VolumeIndex::FIRST);
-        self.peers.indices().flat_map(of_peer).chain([port, self.stalled_disk(now, volume)]).flatten().collect()
+        let others = self.peers.indices().flat_map(of_peer).chain([port, self.stalled_disk(now, volume)]).flatten();
+        let explain = |status| checksums::explain(&self.settings.name, &self.settings.node_name, &status);
+        self.checksum_status(volume.0).into_iter().flat_map(explain).chain(others).collect()
     }
 }
 

@@ -9,6 +9,7 @@
 mod tests;
 
 mod causes;
+pub(super) mod checksums;
 mod connection;
 mod disk;
 mod replication;

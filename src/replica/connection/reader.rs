@@ -110,7 +110,7 @@ impl Link {
         match Extension::decode(body) {
             message @ Some(Extension::Progress(_)) => Ok(message.filter(|_| self.has_progress())),
             _ if !is_volume_known => Ok(None),
-            Some(Extension::Repair(..)) if self.reply_bytes() > UNSENT_REPLY_BYTES_MAX => {
+            Some(Extension::Repair(..) | Extension::Healing(_)) if self.reply_bytes() > UNSENT_REPLY_BYTES_MAX => {
                 Err(Failure::protocol_error("the peer sends repair requests and does not read the replies"))
             }
             None => Err(Failure::protocol_error("received a malformed disk record or repair packet")),

@@ -153,7 +153,7 @@ impl Link {
     /// Queues a packet that only shimai nodes understand, on the data stream.
     pub(in crate::replica) fn send_extension(&mut self, out: &mut Output, number: VolumeNumber, message: &Extension) {
         let payload = message.encode(self.version, number, &mut out.header_buffer);
-        self.enqueue(out, Stream::Data, payload, matches!(message, Extension::Repair(..)));
+        self.enqueue(out, Stream::Data, payload, matches!(message, Extension::Repair(..) | Extension::Healing(_)));
     }
 
     /// Queues the header that was just encoded into `out.heads`, with its payload.

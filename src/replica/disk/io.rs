@@ -18,6 +18,7 @@ use std::ops::Range;
 use super::attached::Disk;
 use super::checkpoints::Checkpoints;
 use super::checksums::ChecksumTask;
+use super::error::Attempt;
 use super::slots::MemoryMarks;
 use super::store::Store;
 use crate::activity_log::{Begin, Mode};
@@ -76,6 +77,8 @@ pub(in crate::replica) enum Pending {
     OwnResync(VolumeIndex, u64),
     /// Zeroes for the space by which a volume grows.
     AddedSpace(VolumeIndex),
+    /// A read or a fix for healing or the scrub, with its id, and what a failure means for the disk.
+    Healing(VolumeIndex, u64, Attempt),
     /// The read of old contents for a snapshot, for blocks `first..end`.
     SnapshotRead {
         volume: VolumeIndex,

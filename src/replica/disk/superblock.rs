@@ -7,6 +7,7 @@ use super::attached::Disk;
 use super::context::{Context, Facts, PeerFacts};
 use super::detach::Closing;
 use super::metadata_writer::Then;
+use crate::checksums::Anchor;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::flags::{DeviceFlags, PeerFlags};
 use crate::metadata::layout::Format;
@@ -61,6 +62,9 @@ impl Context<'_> {
         self.disk.attached.as_ref()?.checksums.write_anchor(&mut block);
         self.disk.store.write_label(&self.facts, &mut block);
         self.disk.record.record().encode_into(&mut block);
+        if let Some(scrub) = self.disk.record.scrub.as_ref().filter(|_| Anchor::decode(&block).is_some()) {
+            scrub.encode_into(&mut block);
+        }
         Some(block)
     }
 }

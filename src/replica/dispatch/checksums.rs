@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 
+use super::healing::with_healing;
 use crate::checksums::{ChecksumOptions, IoId, Outcome, Request};
 use crate::model::ids::Ticket;
 use crate::model::time::Instant;
+use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation};
 use crate::replica::disk::checksums::{ChecksumTask, DiskChecksums};
@@ -74,7 +76,20 @@ impl<'a> ChecksumDriver<'a> {
     }
 
     pub(crate) fn take_reply(&mut self) -> Option<(u64, Result<Outcome, DiskError>)> {
-        self.resource.volumes[self.volume].backing.checksums.replies.pop_front()
+        let local = &mut self.resource.volumes[self.volume];
+        local
+            .backing
+            .checksums
+            .replies
+            .pop_front()
+            .or_else(|| Some((local.healing.take_resolved()?, Ok(Outcome::Done))))
+    }
+
+    /// Tries to heal a range of the local disk. The reply is [`Outcome::Done`], whatever the result.
+    pub(crate) fn heal(&mut self, now: Instant, id: u64, range: SectorRange, actions: &mut Vec<Action>) {
+        self.enter(now, actions, |resource, volume| {
+            with_healing(resource, volume, |healing, cx| healing.resolve_for_engine(cx, id, range));
+        });
     }
 
     /// Runs `call` as [`Resource::handle`] runs an event.

@@ -189,7 +189,7 @@ impl Resource {
             Owner::Comparison(key) => self.rules.pair().verify.digest_awaited_since(key, peer),
             Owner::Repair(key) => self.rules.pair().verify.run_awaited_since(key, peer),
             Owner::Write(_) | Owner::PeerWrite(_) | Owner::PeerRead(_) | Owner::ResyncWrite(_) => None,
-            Owner::LockedRead(_) => None,
+            Owner::LockedRead(_) | Owner::Healing => None,
         };
         let awaited = self.volumes[volume].conflicts.awaited();
         awaited.filter_map(|(owner, waited)| Some(since(owner)?.max(waited))).min()

@@ -28,6 +28,8 @@ impl Resource {
         let rules = self.rules.features();
         let rules = if self.out.automatic.size { rules.with(Features::ZEROED_GROWTH) } else { rules };
         let rules = if self.checks_progress() { rules.with(Features::PROGRESS) } else { rules };
+        let heals = self.volumes.iter().any(|volume| volume.healing.is_offered);
+        let rules = if heals { rules.with(Features::HEALING) } else { rules };
         ConnectionFeatures { features: own.features.with(rules), ..own }
     }
 

@@ -25,11 +25,13 @@
 //! received packet. `services` gives the coordinating folders (`state`, `request` and
 //! `admin`) the services by index, and routes disk completions.
 
+mod checked_reads;
 mod checkpoints;
 pub(super) mod checksums;
 mod connection;
 mod disk;
 mod handshake;
+pub(super) mod healing;
 mod lease;
 mod packet;
 mod parked;

@@ -1,5 +1,6 @@
 //! Dispatches each packet from the peer to its handler.
 
+use super::healing::take_plain_reply;
 use crate::model::ids::VolumeNumber;
 use crate::model::state::ConnectionState;
 use crate::replica::Resource;
@@ -50,7 +51,9 @@ impl Resource {
         let Some(volume) = self.volumes.volume_of(number) else {
             return self.on_unknown_volume(peer, number, &packet);
         };
-        self.on_volume_data_packet(volume, peer, packet);
+        if !take_plain_reply(self, volume, peer, &packet) {
+            self.on_volume_data_packet(volume, peer, packet);
+        }
     }
 
     fn on_unknown_volume(&mut self, peer: PeerIndex, number: VolumeNumber, packet: &Packet) {
@@ -82,7 +85,9 @@ impl Resource {
         let Some(volume) = self.volumes.volume_of(number) else {
             return self.on_unknown_volume(peer, number, &packet);
         };
-        self.on_volume_meta_packet(volume, peer, packet);
+        if !take_plain_reply(self, volume, peer, &packet) {
+            self.on_volume_meta_packet(volume, peer, packet);
+        }
     }
 
     /// Handles the packet that only shimai nodes exchange.

@@ -51,7 +51,11 @@ impl Resource {
                 Class::Application
             }
             P::LocalRead(_) => Class::ApplicationRead,
-            P::PeerRead(_) | P::SourceRead(_) | P::Comparison(_) | P::LockedRead(..) => Class::Read,
+            P::PeerRead(_)
+            | P::SourceRead(_)
+            | P::Comparison(_)
+            | P::LockedRead(..)
+            | P::Healing(_, _, Attempt::Read) => Class::Read,
             P::ProbeFlush(_) => Class::Probe,
             _ => Class::Background,
         };

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::{checked_reads, healing};
 use crate::checksums::Finding;
 use crate::model::ids::{Ticket, VolumeNumber};
 use crate::model::units::SectorRange;
@@ -104,8 +105,15 @@ impl Resource {
         result: Result<Bytes, DiskError>,
         findings: Vec<Finding>,
     ) {
+        if !findings.is_empty()
+            && !matches!(pending, Pending::Healing(..))
+            && let Ok(data) = result
+        {
+            return checked_reads::on_findings(self, pending, data, findings);
+        }
         let done = result.as_ref().map(|_| ()).map_err(Clone::clone);
         match pending {
+            Pending::Healing(volume, id, attempt) => healing::on_disk(self, (volume, id, attempt), result, &findings),
             Pending::Attach(volume) => self.on_attach_io(volume, result),
             Pending::Superblock(volume) => self.on_metadata(volume, done, Self::on_superblock_written),
             Pending::ActivityRecord(volume) => self.on_metadata(volume, done, Self::on_record_written),
@@ -162,6 +170,7 @@ impl Resource {
             | Pending::LockedRead(volume, _)
             | Pending::OwnResync(volume, _)
             | Pending::AddedSpace(volume)
+            | Pending::Healing(volume, ..)
             | Pending::TargetChecksum(volume, ..)
             | Pending::TargetFlush(volume, ..)
             | Pending::SnapshotRead { volume, .. }

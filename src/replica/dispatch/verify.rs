@@ -91,6 +91,9 @@ impl Resource {
         match outcome {
             Outcome::Continue => {}
             Outcome::Finished { has_differences } => {
+                if self.peers[peer].volumes[volume].verify.completed_at() == Some(self.out.now) {
+                    self.volumes[volume].healing.on_verified(self.out.now, true);
+                }
                 if has_differences {
                     self.commands.run_handler(
                         &mut self.out,
@@ -240,6 +243,10 @@ impl Resource {
         id: u64,
         step: RepairStep,
     ) {
+        if step == RepairStep::Finished {
+            // The target now has the data of the damaged blocks under good checksums.
+            self.volumes[volume].healing.retry();
+        }
         let outcome = self.with_repairer(volume, peer, |repairer, context| repairer.on_step(context, id, step));
         self.route_verify(volume, peer, outcome);
     }

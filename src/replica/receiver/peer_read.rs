@@ -16,7 +16,9 @@ use crate::replica::disk::io::Pending;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::volume::Owner;
+use crate::wire::extension::Extension;
 use crate::wire::framing::Stream;
+use crate::wire::healing_message::HealingMessage;
 use crate::wire::packet::{BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
 
 /// A read for the peer, from its arrival until the local disk completes it.
@@ -77,16 +79,30 @@ impl ReceiverState {
     /// Removes a read and replies with its data, or refuses it if there is none. After its connection has ended, there is
     /// no reply.
     pub(in crate::replica) fn finish_read(&mut self, context: &mut Context<'_>, key: PeerReadKey, data: Option<Bytes>) {
-        let PeerRead { range, block_id, socket, held, .. } = self.reads.remove(key);
-        context.locks.release(held);
-        if context.socket != Some(socket) {
-            return;
-        }
-        context.of_peer.count_served(range.bytes());
+        let Some(PeerRead { range, block_id, .. }) = self.remove_read(context, key) else { return };
         let Some(payload) = data else { return context.send_ack(Packet::NegDataReply, range, block_id) };
         context.counters.sectors_sent += range.sectors;
         let digest = context.digests.of_payload(context.version, &payload);
         let reply = ReadReply { sector: range.start, block_id, digest, payload };
         context.sender.send(context.out, Stream::Data, &Packet::DataReply(reply));
+    }
+
+    /// Removes a read in which some blocks are not good, and has the peer resolve them.
+    pub(in crate::replica) fn report_not_good(&mut self, context: &mut Context<'_>, key: PeerReadKey) {
+        if let Some(read) = self.remove_read(context, key) {
+            let message = HealingMessage::NotGood { id: read.block_id.to_u64() };
+            context.sender.send_extension(context.out, &Extension::Healing(message));
+        }
+    }
+
+    /// Returns the removed read, unless its connection has ended.
+    fn remove_read(&mut self, context: &mut Context<'_>, key: PeerReadKey) -> Option<PeerRead> {
+        let read = self.reads.remove(key);
+        context.locks.release(read.held);
+        if context.socket != Some(read.socket) {
+            return None;
+        }
+        context.of_peer.count_served(read.range.bytes());
+        Some(read)
     }
 }

@@ -17,6 +17,8 @@
 //! peer read                        x             x
 //! ```
 //!
+//! *Healing* is taken in addition to another lock. It waits only for its own kind, and resync writes wait for it.
+//!
 //! Nothing waits for a peer read: a concurrent write was not yet acknowledged when the read was issued.
 //!
 //! A local write that is not yet submitted lets peer writes pass ([`Conflicts::defer`]). A peer write therefore waits
@@ -45,12 +47,15 @@ pub(in crate::replica) enum Kind {
     ResyncRead,
     ResyncPending,
     PeerRead,
+    Healing,
 }
 
 impl Kind {
     fn waits_for(self, other: Self) -> bool {
-        use Kind::{LocalWrite, PeerRead, PeerWrite, ResyncPending, ResyncRead, ResyncWrite};
+        use Kind::{Healing, LocalWrite, PeerRead, PeerWrite, ResyncPending, ResyncRead, ResyncWrite};
         match self {
+            _ if other == Healing => matches!(self, Healing | ResyncWrite),
+            Healing => false,
             LocalWrite if Mutant::PromoteWithQueuedPeerWrites.active() && other == PeerWrite => false,
             LocalWrite => !matches!(other, PeerRead),
             PeerWrite if Mutant::ConcurrentPeerWritesToOneBlock.active() && other == PeerWrite => false,

@@ -26,7 +26,7 @@ mod congestion;
 mod flush;
 mod order;
 mod overwritten;
-mod read;
+pub(super) mod read;
 pub(super) mod reply;
 mod retransmit;
 mod send_write;

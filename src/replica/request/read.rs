@@ -38,6 +38,7 @@ const PIECE_BYTES: u64 = 1 << 20;
 enum PieceState {
     /// Not issued yet, or every replica tried has failed.
     Waiting,
+    /// The local disk or healing has the piece.
     Local,
     Remote {
         peer: PeerIndex,
@@ -87,7 +88,7 @@ const fn key(read: ReadKey, piece: usize) -> ReadPieceKey {
 }
 
 /// The inverse of [`key`].
-const fn split_key(key: ReadPieceKey) -> (ReadKey, usize) {
+pub(in crate::replica) const fn split_key(key: ReadPieceKey) -> (ReadKey, usize) {
     (ReadKey(key.0 >> 12), key.0 & 0xfff)
 }
 
@@ -122,7 +123,7 @@ impl Resource {
     }
 
     /// True if the local disk has current data for the whole range.
-    fn may_read_locally(&self, volume: VolumeIndex, range: SectorRange) -> bool {
+    pub(in crate::replica) fn may_read_locally(&self, volume: VolumeIndex, range: SectorRange) -> bool {
         let state = &self.volumes[volume];
         let Some(disk) = state.disk.as_ref().filter(|_| state.has_disk()) else { return false };
         if state.disk_state == DiskState::UpToDate {
@@ -170,7 +171,7 @@ impl Resource {
         }
     }
 
-    fn start_piece(&mut self, read: ReadKey, piece: usize) {
+    pub(in crate::replica) fn start_piece(&mut self, read: ReadKey, piece: usize) {
         let Some(state) = self.requests.reads.get(read) else { return };
         if self.role != Role::Primary {
             // A demotion does not wait for reads, and a Secondary's disk may be stale although it says UpToDate.
@@ -288,7 +289,7 @@ impl Resource {
         }
     }
 
-    fn end_piece(&mut self, read: ReadKey, piece: usize, result: Result<Bytes, RequestError>) {
+    pub(in crate::replica) fn end_piece(&mut self, read: ReadKey, piece: usize, result: Result<Bytes, RequestError>) {
         let state = &mut self.requests.reads[read];
         match result {
             Ok(bytes) => state.pieces[piece].state = PieceState::Done(bytes),
@@ -351,6 +352,31 @@ impl Resource {
 }
 
 impl RequestState {
+    pub(in crate::replica) fn piece_range(&self, key: ReadPieceKey) -> SectorRange {
+        let (read, piece) = split_key(key);
+        self.reads[read].pieces[piece].range
+    }
+
+    /// Hands the piece with this block id over to healing. `None` if it is not outstanding at the peer.
+    pub(in crate::replica) fn take_remote_piece(
+        &mut self,
+        peers: &mut Peers,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        id: u64,
+    ) -> Option<ReadPieceKey> {
+        let (read, piece) = split_key(ReadPieceKey(usize::try_from(id).ok()?));
+        self.reads
+            .get(read)
+            .filter(|it| it.volume == volume)?
+            .pieces
+            .get(piece)
+            .filter(|it| it.state.is_requested_from(peer))?;
+        self.end_remote_read(peers, read, piece);
+        self.reads[read].pieces[piece].state = PieceState::Local;
+        Some(key(read, piece))
+    }
+
     pub(in crate::replica) fn read_volume(&self, key: ReadPieceKey) -> VolumeIndex {
         self.reads[split_key(key).0].volume
     }

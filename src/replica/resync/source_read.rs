@@ -12,14 +12,18 @@ use super::{InFlight, SourceReadKey, Syncer, comparison, is_source};
 use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::time::Instant;
-use crate::model::units::SectorRange;
+use crate::model::units::{BLOCK_BYTES, SectorRange};
 use crate::model::zeroes::is_zero;
+use crate::replica::action::LogLevel;
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::volume::Owner;
+use crate::wire::extension::Extension;
+use crate::wire::framing::Features;
+use crate::wire::healing_message::HealingMessage;
 use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
 use crate::wire::resync_message::ResyncMessage;
 
@@ -52,6 +56,8 @@ pub(super) struct SourceRead {
     stage: Stage,
     /// True if the read's resync or connection has ended.
     abandoned: bool,
+    /// The damaged blocks that no copy could heal, each with its expected checksum.
+    bad: Vec<(u64, u32)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +70,13 @@ enum Stage {
 }
 
 impl ResyncState {
+    /// Notes the bad blocks of a read that is about to complete.
+    pub(in crate::replica) fn set_bad_blocks(&mut self, key: SourceReadKey, bad: Vec<(u64, u32)>) {
+        if !Mutant::ResyncSkipsBadBlock.active() {
+            self.source_reads[key].bad = bad;
+        }
+    }
+
     /// The volume and the peer of a source read.
     pub(in crate::replica) fn source_read_owner(&self, key: SourceReadKey) -> (VolumeIndex, PeerIndex) {
         (self.source_reads[key].volume, self.source_reads[key].peer)
@@ -155,6 +168,7 @@ impl Syncer<'_> {
             wanted,
             held: None,
             stage: Stage::Locking,
+            bad: Vec::new(),
             abandoned: false,
         });
         context.receiver.begin_serving(range.bytes());
@@ -199,6 +213,7 @@ impl Syncer<'_> {
         match result {
             _ if abandoned => self.remove_read(context, key),
             Ok(_) if self.cancel_if_ahead(context, key) => {}
+            Ok(payload) if !self.shared.source_reads[key].bad.is_empty() => self.send_damaged(context, key, payload),
             Ok(payload) => self.send_reply(context, key, payload),
             Err(error) => {
                 if !self.shared.is_hole_query(key) {
@@ -221,6 +236,23 @@ impl Syncer<'_> {
             self.remove_read(context, key);
         }
         is_cancelled
+    }
+
+    /// Sends data with its bad blocks. A target that cannot store them as bad gets a refusal.
+    fn send_damaged(&mut self, context: &mut Context<'_>, key: SourceReadKey, payload: Bytes) {
+        let read = &mut self.shared.source_reads[key];
+        let (range, block_id, bad) = (read.range, read.block_id, std::mem::take(&mut read.bad));
+        if context.sender.link.as_ref().is_some_and(|link| link.has_feature(Features::HEALING)) {
+            read.wanted = Wanted::Data;
+            context.sender.send_extension(context.out, &Extension::Healing(HealingMessage::BadBlocks(bad)));
+            return self.send_reply(context, key, payload);
+        }
+        let (number, offset) = (context.disk.settings.number, bad[0].0 * BLOCK_BYTES);
+        let message = format!("volume {number}: the resync cannot copy the damaged block at byte {offset}");
+        context.out.log(LogLevel::Error, message);
+        self.count_failed(range);
+        context.send_ack(Packet::NegResyncDataReply, range, block_id);
+        self.remove_read(context, key);
     }
 
     fn send_reply(&mut self, context: &mut Context<'_>, key: SourceReadKey, payload: Bytes) {

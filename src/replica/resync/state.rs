@@ -39,6 +39,11 @@ impl ResyncState {
         self.started
     }
 
+    /// The application requests of all resources on this node so far.
+    pub(in crate::replica) fn node_requests(&self) -> u64 {
+        self.requests.iter().sum()
+    }
+
     /// Allocates the number for a new resync.
     pub(super) fn next_number(&mut self) -> u64 {
         self.started += 1;
@@ -101,6 +106,13 @@ impl PeerVolumeResync {
     /// The number of blocks that the running resync could not sync.
     pub(super) fn failed(&self) -> u64 {
         self.running.as_ref().map_or(0, |resync| resync.failed)
+    }
+
+    /// Notes the bad blocks of the resync data that comes next.
+    pub(in crate::replica) fn expect_bad_blocks(&mut self, bad: Vec<(u64, u32)>) {
+        if let Some(target) = self.target_mut() {
+            target.announced_bad = bad;
+        }
     }
 
     /// True if this node is the target of a running resync.

@@ -49,6 +49,8 @@ pub(super) struct Target {
     final_ping: Option<u64>,
     /// The ping whose ack must arrive before the first request, because replies to an aborted resync may still come.
     pub(super) start_after_ping: Option<u64>,
+    /// The bad blocks of the next data from the source, each with its expected checksum.
+    pub(super) announced_bad: Vec<(u64, u32)>,
 }
 
 impl Target {
@@ -67,6 +69,7 @@ impl Target {
             allowance: 0,
             final_ping: None,
             start_after_ping: None,
+            announced_bad: Vec::new(),
         }
     }
 

@@ -313,12 +313,15 @@ impl Syncer<'_> {
         if !is_intact {
             return Outcome::ProtocolError(format!("Digest integrity check FAILED: {} +{}", sector, payload.len()));
         }
+        let mut bad = self.state.target_mut().map(|it| std::mem::take(&mut it.announced_bad)).unwrap_or_default();
         let Some(request) = self.take_request(sector.0, payload.len() as u64) else {
             return self.on_unexpected_reply("resync data", sector.0);
         };
-        let is_hole = context.preserves_holes() && is_zero(&payload);
+        let (first, end) = request.range.blocks_touched();
+        bad.retain(|(block, _)| (first.0..end.0).contains(block));
+        let is_hole = bad.is_empty() && context.preserves_holes() && is_zero(&payload);
         let content = if is_hole { Content::Zeroes { unmap: true } } else { Content::Data(payload) };
-        self.on_content(context, request, Some(content));
+        self.on_content(context, request, Some(content), bad);
         Outcome::Continue
     }
 
@@ -345,8 +348,10 @@ impl Syncer<'_> {
             _ => {}
         }
         match reply {
-            EmptyReply::Deallocated => self.on_content(context, request, Some(Content::Zeroes { unmap: true })),
-            EmptyReply::Equal if form == Form::Compared => self.on_content(context, request, None),
+            EmptyReply::Deallocated => {
+                self.on_content(context, request, Some(Content::Zeroes { unmap: true }), Vec::new())
+            }
+            EmptyReply::Equal if form == Form::Compared => self.on_content(context, request, None, Vec::new()),
             // The request for the data reports a failure, if there is one.
             EmptyReply::Allocated | EmptyReply::Failed if form == Form::HoleQuery => {
                 self.drop_request(context, request);
@@ -386,14 +391,20 @@ impl Syncer<'_> {
     }
 
     /// Handles a reply on the data stream, which is to be written. Without content, the range is equal already.
-    fn on_content(&mut self, context: &mut Context<'_>, request: Request, content: Option<Content>) {
+    fn on_content(
+        &mut self,
+        context: &mut Context<'_>,
+        request: Request,
+        content: Option<Content>,
+        bad: Vec<(u64, u32)>,
+    ) {
         if let Some(target) = self.state.target_mut().filter(|_| request.form == Form::Compared) {
             target.comparisons.record(content.is_none());
         }
         if let Some(sent) = request.sent {
             self.state.pending_acks.on_reply(context, sent);
         }
-        self.write_reply(context, request, content);
+        self.write_reply(context, request, content, bad);
         self.refill(context);
     }
 

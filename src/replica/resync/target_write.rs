@@ -28,6 +28,8 @@ pub(super) struct TargetWrite {
     range: SectorRange,
     /// `None` if the range was found equal. It then only waits for earlier writes, and for the flush.
     content: Option<Content>,
+    /// The blocks that keep their data and become bad, each with its expected checksum.
+    bad: Vec<(u64, u32)>,
     held: Held,
     /// True if the write's resync has been aborted.
     abandoned: bool,
@@ -102,7 +104,13 @@ impl ResyncState {
 impl Syncer<'_> {
     /// Writes a resync reply. Local writes that waited for it keep waiting until it is written, because it is older
     /// than they are.
-    pub(super) fn write_reply(&mut self, context: &mut Context<'_>, request: Request, content: Option<Content>) {
+    pub(super) fn write_reply(
+        &mut self,
+        context: &mut Context<'_>,
+        request: Request,
+        content: Option<Content>,
+        bad: Vec<(u64, u32)>,
+    ) {
         let Request { range, held, is_stale, .. } = request;
         if is_stale {
             self.drop_request(context, request);
@@ -116,7 +124,7 @@ impl Syncer<'_> {
         }
         let (volume, peer) = (context.disk.volume, context.peer);
         let key =
-            self.shared.target_writes.insert(TargetWrite { volume, peer, range, content, held, abandoned: false });
+            self.shared.target_writes.insert(TargetWrite { volume, peer, range, content, bad, held, abandoned: false });
         if context.locks.convert_to_write(held, Owner::ResyncWrite(key)) {
             self.start_write(context, key);
         }
@@ -127,6 +135,11 @@ impl Syncer<'_> {
         let write = &self.shared.target_writes[key];
         if write.abandoned || !context.has_disk() {
             return context.locks.release(self.shared.target_writes.remove(key).held);
+        }
+        if !write.bad.is_empty() && !context.disk.has_checksums() {
+            let TargetWrite { range, held, .. } = self.shared.target_writes.remove(key);
+            context.locks.release(held);
+            return self.fail_range(context, Written { range, was_equal: false, completion: Completion::Dropped });
         }
         let Some(content) = &write.content else {
             let TargetWrite { range, held, .. } = self.shared.target_writes.remove(key);
@@ -144,7 +157,13 @@ impl Syncer<'_> {
             }
         };
         context.disk.counters.sectors_written += write.range.sectors;
-        context.disk.submit(context.out, context.snapshots, Pending::TargetWrite(key), operation);
+        context.disk.submit_with_bad(
+            context.out,
+            context.snapshots,
+            Pending::TargetWrite(key),
+            operation,
+            write.bad.clone(),
+        );
     }
 
     /// Handles the completion of a write.

@@ -3,7 +3,7 @@
 //! | File | Subject |
 //! |---|---|
 //! | `route` | Passes each command, packet and step that the sets handle differently to one of them |
-//! | `questions`, `in_sync` | What shared code may ask about the rules, and about the copies under them |
+//! | `questions`, `in_sync`, `witnesses` | What shared code may ask about the rules, and about the copies under them |
 //! | `pair`, `multi_copy` | The two sets |
 //!
 //! Invariants: the rules of a resource never change. Only this folder matches on them. Each set matches commands and
@@ -15,6 +15,9 @@ mod packet_groups;
 pub(super) mod pair;
 mod questions;
 mod route;
+mod witnesses;
+
+pub(super) use self::multi_copy::copy_reads;
 
 use self::multi_copy::state::MultiCopyState;
 use self::pair::PairState;

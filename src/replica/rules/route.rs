@@ -13,6 +13,7 @@ use crate::replica::Resource;
 use crate::replica::action::{Action, LogLevel};
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::error::Attempt;
+use crate::replica::dispatch::healing;
 use crate::replica::event::{Command, DiskError};
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 use crate::replica::state::{Origin, View};
@@ -194,6 +195,7 @@ impl Resource {
             (_, Extension::NbdPortOffset(offset)) => {
                 self.connection.on_nbd_port_offset(&mut self.out, &self.peers, peer, offset)
             }
+            (_, Extension::Healing(message)) => healing::on_message(self, volume, peer, message),
             (_, Extension::Resync(message)) => self.on_resync_message(volume, peer, message),
             (Rules::Pair(_), Extension::Record(theirs)) => self.on_record_message(volume, peer, theirs),
             (Rules::Pair(_), Extension::Repair(id, step)) => self.on_repair_step(volume, peer, id, step),
@@ -269,6 +271,8 @@ impl Resource {
             self.connection.wake_progress(now, &self.peers);
         }
         match (self.sole_peer(), request) {
+            (_, DifferenceRequest::Scrub) => healing::with_healing(self, volume, |it, cx| it.begin_scrub(cx, id)),
+            (_, DifferenceRequest::AcceptBadBlocks) => healing::accept_bad_blocks(self, volume, id),
             (_, DifferenceRequest::Inspect) if self.is_multi_copy() => {
                 self.with_copies(|copies, cx| copies.begin_inspection(cx, id, volume))
             }

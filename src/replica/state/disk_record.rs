@@ -12,6 +12,7 @@ use sha2::{Digest as _, Sha256};
 use super::View;
 use crate::generation::{Outcome, Strategy, Tuple, Verdict};
 use crate::metadata::disk_record::{DifferenceState, DiskRecord, DiskVersion};
+use crate::metadata::scrub_record::ScrubRecord;
 use crate::model::generation_id::GenerationId;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::time::Instant;
@@ -37,7 +38,9 @@ const RAISE_INTERVAL: Duration = Duration::from_secs(4);
 pub(in crate::replica) struct RecordState {
     record: DiskRecord,
     /// Records found while attaching, by the device size that locates their superblock.
-    candidates: Vec<(u64, DiskRecord)>,
+    candidates: Vec<(u64, DiskRecord, Option<ScrubRecord>)>,
+    /// The scrub record that was found, and that goes into the next superblock of a disk with checksums.
+    pub(in crate::replica) scrub: Option<ScrubRecord>,
     /// The disk had no record, and its bitmap has not been examined yet.
     is_new: bool,
     durable_counter: u64,
@@ -60,8 +63,10 @@ impl RecordState {
 
     /// Notes the record of a superblock that the attach may choose.
     pub(in crate::replica) fn add_candidate(&mut self, device_bytes: u64, superblock: &[u8]) {
-        self.candidates.retain(|(size, _)| *size != device_bytes);
-        self.candidates.extend(DiskRecord::decode(superblock).map(|record| (device_bytes, record)));
+        self.candidates.retain(|(size, ..)| *size != device_bytes);
+        self.candidates.extend(
+            DiskRecord::decode(superblock).map(|record| (device_bytes, record, ScrubRecord::decode(superblock))),
+        );
     }
 
     /// Notes that data is being written.
@@ -121,8 +126,8 @@ impl RecordState {
         device_bytes: u64,
     ) {
         let node = settings.node_id.index() as u64;
-        let found = self.candidates.iter().find(|(size, _)| *size == device_bytes);
-        let found = found.map(|(_, record)| *record);
+        let found = self.candidates.iter().find(|(size, ..)| *size == device_bytes);
+        let (found, scrub) = found.map_or((None, None), |(_, record, scrub)| (Some(*record), scrub.clone()));
         let record = found.unwrap_or_else(|| {
             let parts = [node, volume.0 as u64, attaches].map(u64::to_be_bytes);
             let hash = Sha256::new().chain_update(settings.seed).chain_update(parts.as_flattened()).finalize();
@@ -131,7 +136,7 @@ impl RecordState {
         });
         // The attach writes the superblock before the peer learns of the disk.
         let durable_counter = record.own.counter;
-        *self = RecordState { record, is_new: found.is_none(), durable_counter, ..RecordState::default() };
+        *self = RecordState { record, scrub, is_new: found.is_none(), durable_counter, ..RecordState::default() };
     }
 }
 

@@ -49,6 +49,7 @@ pub(in crate::replica) struct ResumeState {
     outcome: Option<Result<u64, ResumeRefusal>>,
     /// The number of promotions in this process.
     promotions: u64,
+    has_inherited_promotion: bool,
 }
 
 #[derive(Debug, Default)]
@@ -81,6 +82,11 @@ struct Waiting {
 }
 
 impl ResumeState {
+    /// True if this process has started with the record of a previous daemon.
+    pub(in crate::replica) fn has_inherited_promotion(&self) -> bool {
+        self.has_inherited_promotion
+    }
+
     pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
         let Stage::Waiting(waiting) = &self.stage else { return None };
         let connect_timeout =
@@ -105,6 +111,7 @@ impl Resource {
     /// before the first event.
     pub fn resume_promotion(&mut self, record: ResumeRecord, deadline: Instant) {
         self.rules.inherit_sources(&record);
+        self.commands.resume.has_inherited_promotion = true;
         let unset = vec![false; self.volumes.len()];
         let waiting = Waiting {
             deadline,

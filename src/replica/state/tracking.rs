@@ -98,6 +98,8 @@ pub(in crate::replica) struct PeerVolumeHandshake {
     pub(in crate::replica) went_ahead: bool,
     /// Why the handshake refused the last disk that the peer attached on this connection.
     pub(in crate::replica) refused_attach: Option<RefuseReason>,
+    /// True until the end of a resync from this node that only a crash has caused: neither disk has begun a generation alone.
+    pub(in crate::replica) differs_only_by_crash: bool,
 }
 
 impl PeerVolumeHandshake {
@@ -123,5 +125,6 @@ impl PeerVolumeHandshake {
         self.declared_equal = false;
         self.deferred_state = None;
         self.refused_attach = None;
+        self.differs_only_by_crash = false;
     }
 }

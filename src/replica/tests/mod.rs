@@ -12,6 +12,7 @@ mod fencing;
 mod flushes;
 mod handlers;
 mod handshake;
+mod healing;
 mod malicious_peer;
 mod options;
 mod packet_validation;

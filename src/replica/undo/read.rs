@@ -15,6 +15,7 @@ use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES, Sector, SectorRange};
 use crate::replica::action::{Action, Area, DiskOperation, LogLevel, RequestError};
 use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
+use crate::replica::healing::placeholder;
 use crate::replica::index::{VolumeIndex, key};
 use crate::replica::output::Output;
 use crate::replica::undo::state::UndoState;
@@ -143,6 +144,8 @@ impl UndoState {
             return;
         }
         let UndoRead { id, parts, error, .. } = self.undo_reads.remove(read);
+        let is_damaged = parts.iter().any(|(start, data)| placeholder::is_in(data, Sector(*start)));
+        let error = error.or(is_damaged.then_some(RequestError::Disk));
         let result = error.map_or_else(|| Ok(parts.into_values().collect()), Err);
         out.actions.push(Action::Reply { id, result });
     }

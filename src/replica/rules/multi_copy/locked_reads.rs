@@ -14,6 +14,7 @@ use crate::model::units::{BlockIndex, SectorRange};
 use crate::replica::Resource;
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
+use crate::replica::dispatch::healing::with_healing;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::range_locks::ReadyQueue;
@@ -32,13 +33,15 @@ pub(super) struct LockedRead {
     pub(super) volume: VolumeIndex,
     pub(super) range: SectorRange,
     pub(super) held: Held,
-    purpose: Purpose,
+    pub(super) purpose: Purpose,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// The Primary compares the range.
     Compare,
+    /// The Primary heals a range that has differed, and then compares it again.
+    HealAndCompare,
     /// The Primary reads its source, and then writes its own disk under the same lock.
     OwnResync,
     /// A copy replies to the `DigestRequest` with this id, which arrived on this data socket.
@@ -50,6 +53,10 @@ pub(super) enum Purpose {
 }
 
 impl LockedReads {
+    pub(super) fn get(&self, id: u64) -> LockedRead {
+        self.reads[&id]
+    }
+
     pub(super) fn len(&self) -> usize {
         self.reads.len()
     }
@@ -82,6 +89,9 @@ impl Resource {
         let read = self.rules.copies().locked_reads.reads[&id];
         match read.purpose {
             Purpose::Compare => self.request_digests(id, read),
+            Purpose::HealAndCompare => {
+                with_healing(self, read.volume, |healing, cx| healing.resolve_for_verify(cx, id, read.range))
+            }
             Purpose::OwnResync => match self.rules.source_peer() {
                 Some(source) => self.read_from_copy(read.volume, source, read.range, Reader::Repair(id)),
                 None => self.end_locked_read(id, None),
@@ -130,7 +140,7 @@ impl Resource {
             Purpose::Repair => return self.on_repair_data(id, read, data),
             Purpose::Sample(node) => self.rules.copies_mut().on_sample_read(&mut self.out, read, node, data),
             Purpose::OwnResync => return self.with_copies(|copies, cx| copies.on_run_read(cx, id, read, data)),
-            Purpose::Compare => self.rules.copies_mut().on_own_blocks_read(
+            Purpose::Compare | Purpose::HealAndCompare => self.rules.copies_mut().on_own_blocks_read(
                 &mut self.out,
                 &self.volumes[read.volume],
                 read.volume,

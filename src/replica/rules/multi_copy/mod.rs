@@ -24,6 +24,7 @@
 //! | `resume` | The source with which the next daemon continues a promotion |
 //! | `grow`, `verify`, `findings`, `verify::repair`, `locked_reads` | Resize, verify and repair |
 //! | `suspects`, `verify::recheck`, `undo` | Findings that outlast a session, and when a copy keeps an undo snapshot |
+//! | `witnesses`, `copy_reads` | What healing needs to know, and the reads that wait for it |
 //! | `states`, `report`, `status`, `lag`, `inspect` | What DRBD's states, the manager, operators and the simulator see |
 //!
 //! Invariants: a connection has at most one session per volume, which ends only with the connection. Every irregularity
@@ -35,6 +36,7 @@
 pub(super) mod commands;
 mod context;
 mod copy;
+pub(in crate::replica) mod copy_reads;
 mod disk;
 mod diskless;
 mod exchange;
@@ -64,6 +66,7 @@ mod suspects;
 mod undo;
 mod verify;
 mod view;
+mod witnesses;
 mod writes;
 
 #[cfg(test)]
@@ -76,6 +79,7 @@ use crate::model::time::Instant;
 use crate::replica::ChecksumDriver;
 use crate::replica::Resource;
 use crate::replica::action::Action;
+use crate::replica::dispatch::healing::settle_healing;
 use crate::replica::index::PEER_SLOTS;
 use crate::replica::output::Output;
 use crate::replica::settings::Settings;
@@ -163,6 +167,7 @@ impl Resource {
                 self.run_owner(volume, owner);
             }
             for volume in self.volumes.indices() {
+                settle_healing(self, volume);
                 self.settle_snapshot(volume);
                 ChecksumDriver::new(self, volume.0).settle();
                 self.settle_disk(volume);

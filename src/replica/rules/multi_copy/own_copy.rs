@@ -68,6 +68,8 @@ pub(super) struct OwnCopy {
     next_at: Instant,
     /// By volume, from `Marking` on.
     progress: Vec<Progress>,
+    /// The bad blocks of the run whose read is about to end, each with its expected checksum.
+    bad: Vec<(u64, u32)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,6 +117,10 @@ impl OwnCopy {
     /// True if no run can still reach a disk.
     pub(super) fn is_quiet(&self) -> bool {
         self.runs.is_empty()
+    }
+
+    pub(super) fn set_bad_blocks(&mut self, bad: Vec<(u64, u32)>) {
+        self.bad = bad;
     }
 
     pub(super) fn on_period_ended(&mut self) {
@@ -322,19 +328,20 @@ impl MultiCopyState {
     pub(super) fn on_run_read(&mut self, cx: &mut Context<'_>, id: u64, read: LockedRead, data: Option<Bytes>) {
         let LockedRead { volume, range, .. } = read;
         self.own_copy.runs.insert(id, Some(read));
+        let bad = std::mem::take(&mut self.own_copy.bad);
         let Some(payload) = data.filter(|_| self.own_copy.stage == Some(Stage::Copying)) else {
             self.own_copy.next_at = cx.out.now + RETRY_DELAY;
             return self.end_run(cx, id, false);
         };
         let (local, offset) = (&mut cx.volumes[volume], range.start.byte());
-        let operation = if local.settings.discard_granularity > 0 && is_zero(&payload) {
+        let operation = if local.settings.discard_granularity > 0 && bad.is_empty() && is_zero(&payload) {
             DiskOperation::Zero { area: Area::Data, offset, bytes: range.bytes(), unmap: true, fua: false }
         } else {
             DiskOperation::Write { area: Area::Data, offset, payload, preflush: false, fua: false }
         };
         local.counters.sectors_written += range.sectors;
         let mut parts = local.parts(volume, cx.pending, cx.ready);
-        parts.disk.submit(cx.out, parts.snapshots, Pending::OwnResync(volume, id), operation);
+        parts.disk.submit_with_bad(cx.out, parts.snapshots, Pending::OwnResync(volume, id), operation, bad);
     }
 
     fn end_run(&mut self, cx: &mut Context<'_>, id: u64, is_written: bool) {

@@ -13,6 +13,7 @@ use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, ReadPieceKey, VolumeIndex};
+use crate::replica::peer::Peers;
 use crate::replica::resync::SourceReadKey;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockId, BlockRequest, Packet, ReadReply};
@@ -28,11 +29,39 @@ pub(super) fn is_remote_read(block_id: BlockId) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct RemoteReads {
     reads: BTreeMap<u64, RemoteRead>,
+    /// The reads that healing has taken. The end of their connection does not end them.
+    resolving: BTreeMap<u64, RemoteRead>,
     started: u64,
+}
+
+impl RemoteReads {
+    pub(super) fn begin_resolving(
+        &mut self,
+        peers: &mut Peers,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        id: u64,
+    ) -> Option<(Reader, SectorRange)> {
+        let read = *self.reads.get(&id).filter(|read| (read.volume, read.peer) == (volume, peer))?;
+        peers[peer].link_mut()?.end_read(read.since, ReadPieceKey(id as usize));
+        self.resolving.extend(self.reads.remove_entry(&id));
+        Some((read.reader, read.range))
+    }
+
+    pub(super) fn end_resolving(&mut self, id: u64) -> (Reader, SectorRange) {
+        let read = self.resolving.remove(&id).expect("healing ends a read once");
+        (read.reader, read.range)
+    }
+}
+
+pub(super) fn source_is_lost(range: SectorRange) -> DiskError {
+    let reason = "the copy that the Primary reads is lost".into();
+    DiskError { operation: "read", offset: range.start.byte(), bytes: range.bytes(), reason }
 }
 
 #[derive(Clone, Copy, Debug)]
 struct RemoteRead {
+    volume: VolumeIndex,
     peer: PeerIndex,
     range: SectorRange,
     since: Instant,
@@ -58,7 +87,7 @@ impl Resource {
         let (since, remote) = (self.out.now, &mut self.rules.copies_mut().remote_reads);
         remote.started += 1;
         let id = REMOTE_READ | remote.started;
-        remote.reads.insert(id, RemoteRead { peer, range, since, reader });
+        remote.reads.insert(id, RemoteRead { volume, peer, range, since, reader });
         let Some(link) = self.peers[peer].link_mut() else { return self.end_remote_read_by_id(id, None) };
         link.begin_read(since, ReadPieceKey(id as usize));
         let request =
@@ -92,19 +121,17 @@ impl Resource {
     }
 
     fn end_remote_read_by_id(&mut self, id: u64, data: Option<Bytes>) {
-        let Some(RemoteRead { peer, range, since, reader }) = self.rules.copies_mut().remote_reads.reads.remove(&id)
+        let Some(RemoteRead { peer, range, since, reader, .. }) =
+            self.rules.copies_mut().remote_reads.reads.remove(&id)
         else {
             return;
         };
         if let Some(link) = self.peers[peer].link_mut() {
             link.end_read(since, ReadPieceKey(id as usize));
         }
-        let failure = || {
-            let reason = "the copy that the Primary reads is lost".into();
-            DiskError { operation: "read", offset: range.start.byte(), bytes: range.bytes(), reason }
-        };
+
         match reader {
-            Reader::Resync(key) => self.on_source_read(key, data.ok_or_else(failure)),
+            Reader::Resync(key) => self.on_source_read(key, data.ok_or_else(|| source_is_lost(range))),
             Reader::Repair(id) => self.end_locked_read(id, data),
         }
     }

@@ -38,6 +38,8 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::handler::Handler;
 use crate::replica::admin::refusal::Refusal;
+use crate::replica::dispatch::healing::with_healing;
+use crate::replica::healing::announce_verify;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::node_set::NodeSet;
 use crate::replica::output::Output;
@@ -86,12 +88,15 @@ struct Run {
     next_at: Instant,
     /// The chunks in flight, by the id of their locked read.
     chunks: BTreeMap<u64, Chunk>,
+    /// The chunks that have differed, and that healing gets before they are compared again.
+    to_heal: Vec<Range<u64>>,
 }
 
 #[derive(Debug)]
 struct Chunk {
     blocks: Range<u64>,
     digests: Vec<(NodeId, Bytes)>,
+    is_healed: bool,
 }
 
 impl Verify {
@@ -121,7 +126,14 @@ impl Verify {
     }
 
     fn start(&mut self, now: Instant, compared: NodeSet, blocks: Range<u64>, is_recheck: bool) {
-        self.run = Some(Run { is_recheck, next: blocks.start, blocks, next_at: now, chunks: BTreeMap::new() });
+        self.run = Some(Run {
+            is_recheck,
+            next: blocks.start,
+            blocks,
+            next_at: now,
+            chunks: BTreeMap::new(),
+            to_heal: Vec::new(),
+        });
         (self.compared, self.checked, self.findings, self.is_recheck_due) =
             (compared, NodeSet::EMPTY, Findings::default(), false);
     }
@@ -219,7 +231,13 @@ impl MultiCopyState {
         if chunk.digests.len() == verify.compared.len()
             && let Some(chunk) = run.chunks.remove(&id)
         {
-            verify.findings.add(chunk.blocks, &chunk.digests);
+            // Checksums outrank the majority, so the vote is only about what they cannot decide.
+            let may_heal = !chunk.is_healed && (local.healing.is_offered || local.checksums().is_some());
+            if may_heal && chunk.digests.iter().any(|(_, digests)| *digests != chunk.digests[0].1) {
+                run.to_heal.push(chunk.blocks);
+            } else {
+                verify.findings.add(chunk.blocks, &chunk.digests);
+            }
         }
         if verify.findings.is_full() {
             verify.stop(out, local, "too many blocks differ; invalidate the copy that is outvoted".into());
@@ -291,6 +309,11 @@ impl Resource {
         let (now, rate_kib) = (self.out.now, self.volumes[volume].settings.resync.max_rate_kib);
         let interval = Duration::from_secs(CHUNK_BLOCKS * BLOCK_KIB).checked_div(rate_kib).unwrap_or_default();
         let Some(mut run) = copies.volumes[volume].verify.run.take() else { return };
+        for blocks in run.to_heal.drain(..) {
+            let local = &mut self.volumes[volume];
+            let id = copies.locked_reads.begin(&mut self.ready, local, volume, &blocks, Purpose::HealAndCompare);
+            run.chunks.insert(id, Chunk { blocks, digests: Vec::new(), is_healed: true });
+        }
         while run.next < run.blocks.end && run.chunks.len() < CHUNKS_MAX && copies.schedule.is_reached(now, run.next_at)
         {
             let rest = if run.is_recheck {
@@ -314,7 +337,7 @@ impl Resource {
                     &blocks,
                     Purpose::Compare,
                 ),
-                Chunk { blocks, digests: Vec::new() },
+                Chunk { blocks, digests: Vec::new(), is_healed: false },
             );
         }
         let done = run.chunks.values().next().map_or(run.next, |chunk| chunk.blocks.start) - run.blocks.start;
@@ -335,6 +358,11 @@ impl Resource {
         self.rules.copies_mut().update_suspects(&mut self.out, volume, is_whole);
         if run.is_recheck {
             return;
+        }
+        if is_whole {
+            let compared = self.rules.copies().volumes[volume].verify.compared;
+            self.volumes[volume].healing.on_verified(self.out.now, compared.contains(self.settings.node_id));
+            with_healing(self, volume, |_, cx| announce_verify(cx, compared));
         }
         let verify = &mut self.rules.copies_mut().volumes[volume].verify;
         verify.completed_at = is_whole.then_some(self.out.now).or(verify.completed_at);

@@ -297,6 +297,9 @@ impl Resource {
         self.out.log(LogLevel::Info, format!("volume {number}: {verdict}: {}", decision.sentence()));
         let at = &mut self.peers[peer].volumes[volume];
         at.handshake.refused_attach = None;
+        at.handshake.differs_only_by_crash = decision.outcome == Outcome::Source { full: false }
+            && own.current.same_as(other.current)
+            && [own, other].iter().all(|tuple| tuple.bitmap.is_none() && !tuple.inconsistent);
         at.split_brain.record(decision.split_brain.then_some(other));
         if decision.split_brain {
             self.commands.run_handler(

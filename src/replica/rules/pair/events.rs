@@ -9,6 +9,7 @@ use crate::replica::Resource;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::error::{Attempt, ErrorAction, ErrorFacts, error_action};
 use crate::replica::disk::state::Backing;
+use crate::replica::dispatch::healing::settle_healing;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 
@@ -27,6 +28,7 @@ impl Resource {
                     self.settle_disk_record(volume, peer);
                     self.settle_differences(volume, peer);
                 }
+                settle_healing(self, volume);
                 self.settle_snapshot(volume);
                 ChecksumDriver::new(self, volume.0).settle();
                 self.settle_disk(volume);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::checksums::ChecksumOptions;
 use crate::control::copies::CopyStatus;
 use crate::metadata::activity_record::initialised_block;
 use crate::metadata::flags::DeviceFlags;
@@ -24,7 +25,7 @@ use crate::replica::event::{Command, DeviceFacts, DiskError, Event, RememberedSi
 use crate::replica::random::Random;
 use crate::replica::refusal::Refusal;
 use crate::replica::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
-use crate::replica::{Grant, MultiCopyOptions, Resource};
+use crate::replica::{DifferenceRequest, Grant, MultiCopyOptions, Resource};
 use crate::wire::packet::ReplicationProtocol;
 
 /// The size of each backing device, and the blocks of the volume on it.
@@ -78,6 +79,7 @@ pub(super) struct Lab {
     random: Random,
     now: Instant,
     last_id: u64,
+    has_checksums: bool,
 }
 
 /// A backing device with new metadata, which has the base generation if `is_seeded`.
@@ -120,6 +122,10 @@ impl Lab {
     /// Starts one node per letter: `c` is a copy, `r` a copy in another site, and `d` a diskless host. The local copies are
     /// the in-sync set, and node 0 is Primary. The disks have v09 metadata with four slots, or v08 with an odd seed.
     pub(super) fn new(hosts: &str, seed: u8) -> Self {
+        Self::with_checksums(hosts, seed, false)
+    }
+
+    pub(super) fn with_checksums(hosts: &str, seed: u8, has_checksums: bool) -> Self {
         let mut lab = Self {
             nodes: Vec::new(),
             view: GrantView::default(),
@@ -135,6 +141,7 @@ impl Lab {
             random: Random::new([seed; 32]),
             now: Instant::from_nanos(1_000_000_000),
             last_id: 0,
+            has_checksums,
         };
         (lab.view.generations.base, lab.view.has_minimum) = (BTreeMap::from([(0, BASE)]), true);
         for (node, kind) in hosts.chars().enumerate() {
@@ -205,6 +212,11 @@ impl Lab {
     }
 
     fn bring_up(&mut self, node: usize) {
+        if self.has_checksums {
+            let options = ChecksumOptions { is_enabled: true, ..ChecksumOptions::default() };
+            self.nodes[node].resource.offer_healing();
+            self.call(node, |resource, now, actions| resource.set_checksum_options(now, 0, options, actions));
+        }
         if self.view.set.has_copy(&name(node)) {
             self.attach(node);
         }
@@ -342,6 +354,12 @@ impl Lab {
     pub(super) fn repair(&mut self) -> Result<(), Refusal> {
         let id = self.next_id();
         self.call(self.holder(), |resource, now, actions| resource.handle_repair(now, CommandId(id), 0, actions));
+        self.await_answer(id)
+    }
+
+    pub(super) fn ask(&mut self, node: usize, request: DifferenceRequest) -> Result<(), Refusal> {
+        let id = self.next_id();
+        self.call(node, |it, now, actions| it.handle_difference_request(now, CommandId(id), 0, request, actions));
         self.await_answer(id)
     }
 

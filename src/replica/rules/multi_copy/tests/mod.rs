@@ -2,6 +2,7 @@
 //! vary the order of events and the metadata format.
 
 mod damaged_disks;
+mod healing;
 mod lab;
 mod monitoring;
 mod sites;

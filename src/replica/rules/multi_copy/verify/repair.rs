@@ -231,6 +231,11 @@ impl MultiCopyState {
 }
 
 impl Verify {
+    /// True if the operator has named the copy from which the running repair takes the data.
+    pub(in crate::replica) fn has_named_source(&self) -> bool {
+        self.repair.as_ref().is_some_and(|repair| repair.from.is_some())
+    }
+
     /// The finding that the locked read with this id repairs. `None` if its repair has ended.
     fn repaired_finding(&self, id: u64) -> Option<&Finding> {
         let (current, finding) = self.repair.as_ref()?.current.as_ref()?;

@@ -7,7 +7,7 @@ use super::context::{Context, Outcome};
 use super::state::VerifyState;
 use super::{ComparisonKey, Verdict, Verifier};
 use crate::model::time::Instant;
-use crate::model::units::SectorRange;
+use crate::model::units::{Sector, SectorRange};
 use crate::replica::disk::io::Pending;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
@@ -62,6 +62,10 @@ impl Comparison {
 }
 
 impl VerifyState {
+    pub(in crate::replica) fn comparison_start(&self, key: ComparisonKey) -> Sector {
+        self.comparisons[key].range.start
+    }
+
     pub(in crate::replica) fn comparison_volume(&self, key: ComparisonKey) -> VolumeIndex {
         self.comparisons[key].volume
     }

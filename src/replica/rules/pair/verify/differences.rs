@@ -48,6 +48,10 @@ pub enum DifferenceRequest {
         /// Whether each copy saves the overwritten blocks in a snapshot first.
         keeps_undo: bool,
     },
+    /// Checks this node's disk against its checksums, and heals it. Fails if damaged blocks remain.
+    Scrub,
+    /// Declares the data of the damaged blocks right, on a volume that has no other copy.
+    AcceptBadBlocks,
 }
 
 /// The blocks of a volume that are marked as different although both copies are up to date.

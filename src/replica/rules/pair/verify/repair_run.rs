@@ -12,7 +12,7 @@ use super::differences::DifferenceSample;
 use super::repair::{Repairer, Task};
 use super::state::VerifyState;
 use crate::model::time::Instant;
-use crate::model::units::SectorRange;
+use crate::model::units::{Sector, SectorRange};
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
@@ -55,6 +55,10 @@ impl Run {
 }
 
 impl VerifyState {
+    pub(in crate::replica) fn run_start(&self, key: RunKey) -> Sector {
+        self.repair_runs[key].range.start
+    }
+
     pub(in crate::replica) fn run_volume(&self, key: RunKey) -> VolumeIndex {
         self.repair_runs[key].volume
     }

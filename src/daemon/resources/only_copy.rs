@@ -1,0 +1,47 @@
+//! `verify --wait` and `repair` of a resource that has one copy. Its checksums take the place of a comparison.
+
+use super::running::RunningResource;
+use crate::control::{Request, Response};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::replica::DifferenceRequest;
+
+/// True if this node has the only copy, and it has checksums.
+pub(super) async fn is_checked_here(running: &RunningResource) -> bool {
+    running.inspect().await.is_ok_and(|found| {
+        let copies = found.copies.map(|it| it.copies.iter().filter(|copy| !copy.is_diskless).count());
+        !found.checksums.is_empty() && (found.status.peers.is_empty() || copies == Some(1))
+    })
+}
+
+pub(super) async fn verify(running: &RunningResource, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+    out.set_waiting_for(format!("the scrub of {}", running.name()));
+    run(running, request, DifferenceRequest::Scrub, out).await
+}
+
+pub(super) async fn repair(running: &RunningResource, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+    let (name, own) = (running.name(), running.resource().me.name);
+    if request.options.keep.as_ref() != Some(&own) {
+        let message = format!("{name} has no other copy; to accept its damaged blocks as they are, give --from {own}");
+        return Err(RequestError::Unknown { message });
+    }
+    run(running, request, DifferenceRequest::AcceptBadBlocks, out).await
+}
+
+async fn run(
+    running: &RunningResource,
+    request: &Request,
+    work: DifferenceRequest,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
+    let (resource, mut result) = (running.resource(), Ok(()));
+    for volume in running.volumes(request.volume)? {
+        let done = running.request_difference(volume, work).await;
+        if done.is_ok() {
+            let (name, number) = (&resource.name, resource.volumes[volume].number);
+            out.send(Response::Text(format!("{name}/{number}: no block fails its checksum"))).await;
+        }
+        result = result.and(done);
+    }
+    result
+}

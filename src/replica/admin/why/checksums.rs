@@ -1,0 +1,29 @@
+//! Explains the blocks that do not match their checksums.
+
+use super::{Explanation, explanation, with_notes};
+use crate::control::checksums::ChecksumStatus;
+
+/// The warnings about one volume's disk. `name` is the resource's, and `node` this node's.
+pub(in crate::replica) fn explain(name: &str, node: &str, status: &ChecksumStatus) -> Vec<Explanation> {
+    let (number, mut found) = (status.volume, Vec::new());
+    if status.bad_blocks > 0 {
+        let mut offsets: Vec<String> = status.bad_offsets.iter().map(u64::to_string).collect();
+        offsets.extend((status.bad_blocks > offsets.len() as u64).then(|| "...".to_owned()));
+        let (kib, offsets) = (status.bad_blocks * 4, offsets.join(", "));
+        let accept = format!("then, to accept the damaged data: shimai repair {name}/{number} --from {node}");
+        found.push(explanation(
+            format!("{kib} KiB of volume {number} are damaged and cannot be read; the 4 KiB blocks begin at byte {offsets}"),
+            "a block that fails its checksum gives an I/O error until a copy that has it connects, or it is overwritten",
+            with_notes(format!("verify --wait {name}/{number}"), &["on the Primary", &accept]),
+        ));
+    }
+    if status.undecided_blocks > 0 {
+        let kib = status.undecided_blocks * 4;
+        found.push(explanation(
+            format!("{kib} KiB of volume {number} differ from another copy, and no checksum shows which is right"),
+            "verify lists such blocks, and repair copies them from the node that you name",
+            with_notes(format!("verify --wait {name}/{number}"), &["on the Primary"]),
+        ));
+    }
+    found
+}

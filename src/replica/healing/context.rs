@@ -1,0 +1,177 @@
+//! What healing borrows from the resource for one call.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::checksums::{Entry, Finding, block_crc};
+use crate::model::ids::{NodeId, SocketId};
+use crate::model::units::{BLOCK_BYTES, BlockIndex, SectorRange};
+use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::{LocalDisk, Pending};
+use crate::replica::disk::marks::find_slot;
+use crate::replica::index::{PEER_SLOTS, PeerIndex};
+use crate::replica::node_set::NodeSet;
+use crate::replica::output::Output;
+use crate::replica::peer::Peers;
+use crate::replica::range_locks::RangeLocks;
+use crate::replica::request::conflicts::Kind;
+use crate::wire::extension::Extension;
+use crate::wire::healing_message::{BlockReport, HealingMessage, Report};
+
+/// The services and facts for one volume.
+#[derive(Debug)]
+pub(in crate::replica) struct Context<'a> {
+    pub(in crate::replica) out: &'a mut Output,
+    pub(in crate::replica) disk: LocalDisk<'a>,
+    pub(in crate::replica) locks: RangeLocks<'a>,
+    /// Only for sending.
+    pub(in crate::replica) peers: &'a mut Peers,
+    pub(in crate::replica) resource_name: &'a str,
+    pub(in crate::replica) facts: Facts,
+}
+
+/// A copy of the volume's replication state.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct Facts {
+    pub(in crate::replica) is_primary: bool,
+    /// The incarnation of the local disk, if it takes part.
+    pub(in crate::replica) disk: Option<u64>,
+    /// The other nodes that have a copy, connected or not. `None` until that is known.
+    pub(in crate::replica) other_copies: Option<NodeSet>,
+    /// The peers with which the volume replicates now.
+    pub(in crate::replica) partners: [Option<Partner>; PEER_SLOTS],
+    pub(in crate::replica) bad_blocks: u64,
+    /// A number that grows with each application request on this node.
+    pub(in crate::replica) requests: u64,
+}
+
+/// One connection to a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) struct Route {
+    pub(in crate::replica) peer: PeerIndex,
+    pub(in crate::replica) socket: SocketId,
+}
+
+/// A peer with which the volume replicates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) struct Partner {
+    pub(in crate::replica) route: Route,
+    pub(in crate::replica) is_primary: bool,
+    /// False for kernel DRBD and older releases, which only serve plain reads.
+    pub(in crate::replica) has_healing: bool,
+    pub(in crate::replica) relation: Relation,
+}
+
+/// How the rules relate a peer's copy to the data that this node serves or holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) struct Relation {
+    /// True if this node may ask the peer for blocks.
+    pub(in crate::replica) is_readable: bool,
+    /// True for an asynchronous copy, which is asked only if the others cannot help.
+    pub(in crate::replica) is_distant: bool,
+    pub(in crate::replica) is_resyncing: bool,
+    pub(in crate::replica) equality: Equality,
+    /// True for a resync target that had every flushed write when the source last crashed.
+    pub(in crate::replica) is_crash_witness: bool,
+}
+
+/// The blocks in which replication has made two copies equal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum Equality {
+    /// The bitmaps are not merged.
+    Unknown,
+    /// The blocks that the local bitmap slot of this node does not mark.
+    Unmarked(NodeId),
+    All,
+}
+
+impl Facts {
+    pub(super) fn partners(self) -> impl Iterator<Item = Partner> {
+        self.partners.into_iter().flatten()
+    }
+
+    /// The peer, unless this connection to it has ended.
+    pub(super) fn partner(&self, route: Route) -> Option<Partner> {
+        self.partners[route.peer].filter(|partner| partner.route == route)
+    }
+
+    pub(super) fn is_only_copy(&self) -> bool {
+        self.other_copies.is_some_and(NodeSet::is_empty)
+    }
+}
+
+impl Context<'_> {
+    /// The sectors of some blocks. `None` if they reach beyond the volume.
+    pub(super) fn sectors_of(&self, blocks: &Range<u64>) -> Option<SectorRange> {
+        (blocks.end <= self.disk.blocks() && !blocks.is_empty()).then(|| {
+            let start = BlockIndex(blocks.start).sector();
+            SectorRange { start, sectors: BlockIndex(blocks.end).sector().0.min(self.disk.sectors) - start.0 }
+        })
+    }
+
+    pub(super) fn has_table(&self) -> bool {
+        self.facts.disk.is_some() && self.disk.has_checksums()
+    }
+
+    /// The purpose of a disk operation for the work with this id.
+    pub(super) fn pending(&self, id: u64, attempt: Attempt) -> Pending {
+        Pending::Healing(self.disk.volume, id, attempt)
+    }
+
+    pub(super) fn read(&mut self, id: u64, range: SectorRange) {
+        let pending = self.pending(id, Attempt::Read);
+        self.disk.read(self.out, pending, range);
+    }
+
+    /// Sends a message, unless the connection has ended.
+    pub(super) fn send(&mut self, route: Route, message: HealingMessage) {
+        if let Some(link) = self.peers[route.peer].link_mut().filter(|link| link.data_socket() == route.socket) {
+            link.send_extension(self.out, self.disk.settings.number, &Extension::Healing(message));
+        }
+    }
+
+    /// True if a lock of this kind is held or awaited in the range.
+    pub(super) fn has_lock(&self, range: SectorRange, kind: Kind) -> bool {
+        !self.locks.conflicts.holders(range, kind).is_empty()
+    }
+
+    /// Whether the block is marked for the node. `None` without a slot for it.
+    fn is_marked(&self, node: NodeId, block: u64) -> Option<bool> {
+        let (bitmap, slot) = find_slot(self.disk.attached.as_ref(), self.disk.memory_marks.as_ref(), node)?;
+        (block < bitmap.blocks()).then(|| bitmap.is_set(slot, BlockIndex(block)))
+    }
+
+    /// True if a resync will bring the block to every other copy, so that it may still change here.
+    pub(super) fn is_marked_for_all(&self, block: u64) -> bool {
+        self.facts.other_copies.is_some_and(|all| all.iter().all(|node| self.is_marked(node, block) == Some(true)))
+    }
+
+    /// True if the local state shows that the peer should have the same contents in this block.
+    pub(super) fn is_shared_with(&self, route: Route, block: u64) -> bool {
+        match self.facts.partner(route).map_or(Equality::Unknown, |partner| partner.relation.equality) {
+            Equality::Unknown => false,
+            Equality::Unmarked(node) => self.is_marked(node, block) == Some(false),
+            Equality::All => true,
+        }
+    }
+}
+
+/// The report of `data`, which begins at block `first`. A disk without a table has no `findings`.
+pub(super) fn report_of(first: u64, data: Bytes, findings: Option<&[Finding]>) -> Report {
+    let of_block = |(block, contents): (u64, &[u8])| {
+        let crc = block_crc(contents);
+        let entry = findings.map_or(Entry::Unknown, |findings| {
+            findings.binary_search_by_key(&block, |it| it.block).map_or(Entry::Sure(crc), |at| findings[at].entry)
+        });
+        BlockReport { entry, crc, is_current: true }
+    };
+    let blocks = (first..).zip(data.chunks(BLOCK_BYTES as usize)).map(of_block).collect();
+    Report { has_table: findings.is_some(), blocks, data }
+}
+
+/// The data of the report's block with this index, if the report has data.
+pub(super) fn block_of(report: &Report, index: usize) -> Option<Bytes> {
+    let (start, length) = (index * BLOCK_BYTES as usize, report.data.len());
+    (start < length).then(|| report.data.slice(start..length.min(start + BLOCK_BYTES as usize)))
+}

@@ -1,0 +1,123 @@
+//! Decides from the reports of all copies what becomes of one block on each of them.
+
+use crate::checksums::Entry;
+use crate::model::mutants::Mutant;
+use crate::wire::healing_message::BlockReport;
+
+/// What becomes of a block on one copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Good,
+    /// Another copy shows that the unverified data is right.
+    Confirm,
+    /// The data with this checksum, which another copy has, is right.
+    Heal(u32),
+    /// No copy can help.
+    Unresolved,
+    /// The unverified data differs from that of a witness, and no checksum shows which is right.
+    Undecided,
+}
+
+/// Returns a decision for each copy. `is_crash_witness(copy, other)` is true if `other`, although marked, had every
+/// flushed write when `copy` crashed.
+pub(super) fn decide(reports: &[BlockReport], is_crash_witness: impl Fn(usize, usize) -> bool) -> Vec<Decision> {
+    let (mut reports, mut decisions) = (reports.to_vec(), vec![Decision::Unresolved; reports.len()]);
+    // A copy that the first pass has made good can help another one in the second.
+    for copy in (0..reports.len()).chain(0..reports.len()) {
+        if matches!(decisions[copy], Decision::Unresolved | Decision::Undecided) {
+            decisions[copy] = decide_for(copy, &reports, |other| is_crash_witness(copy, other));
+            let crc = match decisions[copy] {
+                Decision::Confirm => reports[copy].crc,
+                Decision::Heal(crc) => crc,
+                Decision::Good | Decision::Unresolved | Decision::Undecided => continue,
+            };
+            (reports[copy].entry, reports[copy].crc) = (Entry::Sure(crc), crc);
+        }
+    }
+    decisions
+}
+
+fn decide_for(copy: usize, reports: &[BlockReport], is_crash_witness: impl Fn(usize) -> bool) -> Decision {
+    let own = reports[copy];
+    let is_damaged = |report: &BlockReport| matches!(report.entry, Entry::Bad(_));
+    let others = || reports.iter().enumerate().filter(|(other, _)| *other != copy);
+    let is_witness = |other: &BlockReport| {
+        own.is_current && other.is_current || is_damaged(&own) && Mutant::HealFromMarkedCopy.active()
+    };
+    let good = || others().filter(|(_, it)| is_witness(it) && matches!(it.entry, Entry::Sure(_))).map(|(_, it)| it.crc);
+    let agreed = good().next().filter(|first| good().all(|crc| crc == *first));
+    // A stale copy also matches an old hint, and would undo a flushed write.
+    let proves_hint = |other: usize, report: &BlockReport| {
+        is_witness(report)
+            || is_crash_witness(other) && !Mutant::NoCrashWitness.active()
+            || Mutant::HintHealsFromAnyCopy.active()
+    };
+    // The copy itself counts too: its disk may have returned wrong data only for a while.
+    let is_found = |crc: u32| crc != 0 && reports.iter().any(|it| it.crc == crc) && !Mutant::NoHealByChecksum.active();
+    match (own.entry, agreed) {
+        (Entry::Sure(_), _) => Decision::Good,
+        (_, Some(crc)) if is_damaged(&own) || crc != own.crc => Decision::Heal(crc),
+        (Entry::Bad(crc), _) if is_found(crc) => Decision::Heal(crc),
+        (Entry::Bad(_), _) => Decision::Unresolved,
+        _ if others().any(|(_, it)| it.crc == own.crc && !is_damaged(it)) => Decision::Confirm,
+        (Entry::Hint(crc), _) if others().any(|(other, it)| it.crc == crc && proves_hint(other, it)) => {
+            Decision::Heal(crc)
+        }
+        _ if others().any(|(_, it)| is_witness(it)) => Decision::Undecided,
+        _ => Decision::Unresolved,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Decision::{Confirm, Good, Heal, Undecided, Unresolved};
+    use super::Entry::{Bad, Hint, Sure, Unknown};
+    use super::*;
+
+    fn current(entry: Entry, crc: u32) -> BlockReport {
+        BlockReport { entry, crc, is_current: true }
+    }
+
+    fn marked(entry: Entry, crc: u32) -> BlockReport {
+        BlockReport { entry, crc, is_current: false }
+    }
+
+    fn decided(reports: &[BlockReport]) -> Vec<Decision> {
+        decide(reports, |_, _| false)
+    }
+
+    #[test]
+    fn one_good_witness_outranks_a_majority() {
+        for entry in [Unknown, Hint(5), Bad(0), Bad(1)] {
+            assert_eq!(decided(&[current(entry, 9), current(entry, 9), current(Sure(1), 1)]), [Heal(1), Heal(1), Good]);
+        }
+    }
+
+    #[test]
+    fn a_marked_copy_heals_damage_only_with_the_expected_checksum() {
+        assert_eq!(decided(&[current(Bad(1), 9), marked(Unknown, 1)]), [Heal(1), Confirm]);
+        assert_eq!(decided(&[current(Bad(1), 9), marked(Sure(2), 2)]), [Unresolved, Good]);
+        assert_eq!(decided(&[current(Bad(0), 9), marked(Sure(0), 0)]), [Unresolved, Good]);
+    }
+
+    #[test]
+    fn only_a_witness_restores_a_hint() {
+        let reports = [current(Hint(1), 9), marked(Sure(1), 1)];
+        assert_eq!(decided(&reports), [Unresolved, Good]);
+        assert_eq!(decide(&reports, |_, _| true), [Heal(1), Good]);
+        assert_eq!(decided(&[current(Hint(1), 9), current(Unknown, 1)]), [Heal(1), Confirm]);
+    }
+
+    #[test]
+    fn equal_data_confirms_a_block_unless_it_is_known_to_be_damaged() {
+        let reports = [current(Bad(0), 9), current(Hint(1), 2), current(Unknown, 2)];
+        assert_eq!(decided(&reports), [Heal(2), Confirm, Confirm]);
+        assert_eq!(decided(&[current(Unknown, 9), current(Bad(1), 9)]), [Undecided, Unresolved]);
+    }
+
+    #[test]
+    fn witnesses_that_disagree_decide_nothing() {
+        assert_eq!(decided(&[current(Unknown, 1), current(Unknown, 2)]), [Undecided; 2]);
+        assert_eq!(decided(&[current(Bad(0), 9), current(Sure(1), 1), current(Sure(2), 2)]), [Unresolved, Good, Good]);
+    }
+}

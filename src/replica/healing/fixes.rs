@@ -1,0 +1,142 @@
+//! Applies fixes to the local disk, and counts them.
+
+use std::time::Duration;
+
+use super::context::Context;
+use crate::checksums::{Amendment, Entry};
+use crate::model::mutants::Mutant;
+use crate::model::time::Instant;
+use crate::model::units::{BLOCK_BYTES, SectorRange};
+use crate::replica::action::LogLevel;
+use crate::replica::disk::error::Attempt;
+use crate::replica::request::conflicts::{Held, Kind};
+use crate::replica::volume::Owner;
+use crate::wire::healing_message::{Fix, Remedy};
+
+/// The least time between two log lines about healed blocks. A failing disk can have millions.
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Numbers of blocks; see `ChecksumStatus`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counters {
+    pub(super) healed: u64,
+    pub(super) corrected: u64,
+    pub(super) unverified: u64,
+    next_log: Instant,
+}
+
+/// The locks under which blocks are read and then fixed.
+///
+/// The first orders the work among the writes. The second, taken afterwards, keeps out resync writes and other fixes.
+/// One lock for both would deadlock with a resync request that an application's write waits for.
+#[derive(Debug, Default)]
+pub(super) struct FixLock {
+    order: Option<Held>,
+    exclusion: Option<Held>,
+    /// The incarnation of the disk that may be fixed.
+    disk: Option<u64>,
+}
+
+impl FixLock {
+    /// Requests the first lock. The default value is for work whose reader holds such a lock already.
+    pub(super) fn request(cx: &mut Context<'_>, range: SectorRange) -> Self {
+        let is_wanted = !Mutant::HealWithoutLock.active();
+        Self { order: is_wanted.then(|| cx.locks.hold(range, Kind::ResyncRead, Owner::Healing).0), ..Self::default() }
+    }
+
+    /// Returns true once both locks are granted.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, range: SectorRange) -> bool {
+        if self.exclusion.is_none() && self.order.is_none_or(|held| cx.locks.conflicts.is_running(held)) {
+            let earlier = cx.locks.conflicts.holders(range, Kind::ResyncWrite);
+            self.disk = cx.facts.disk.filter(|_| earlier.iter().all(|owner| matches!(owner, Owner::Comparison(_))));
+            self.exclusion = Some(cx.locks.hold(range, Kind::Healing, Owner::Healing).0);
+        }
+        self.exclusion.is_some_and(|held| cx.locks.conflicts.is_running(held))
+    }
+
+    /// True if the local blocks cannot have changed since the locks were granted.
+    pub(super) fn allows_fixes(&self, cx: &Context<'_>) -> bool {
+        cx.has_table() && self.disk == cx.facts.disk
+    }
+
+    pub(super) fn release(&mut self, cx: &mut Context<'_>) {
+        [self.exclusion.take(), self.order.take()].into_iter().flatten().for_each(|held| cx.locks.release(held));
+    }
+}
+
+/// The disk operations that apply some fixes.
+#[derive(Debug, Default)]
+pub(super) struct LocalFixes {
+    fixes: Vec<Fix>,
+    in_flight: usize,
+    has_failed: bool,
+}
+
+impl LocalFixes {
+    /// Starts one operation for each run of adjacent blocks with the same kind of remedy.
+    pub(super) fn begin(cx: &mut Context<'_>, id: u64, fixes: Vec<Fix>) -> Self {
+        let kind = |fix: &Fix| std::mem::discriminant(&fix.remedy);
+        let mut in_flight = 0;
+        for run in fixes.chunk_by(|a, b| a.block + 1 == b.block && kind(a) == kind(b)) {
+            let first = run[0].block;
+            let amendment = match run[0].remedy {
+                Remedy::Serve if Mutant::ServedHintStays.active() => continue,
+                Remedy::Serve if !Mutant::ServedBlockBecomesSure.active() => {
+                    Amendment::Forget { blocks: first..first + run.len() as u64 }
+                }
+                Remedy::Serve | Remedy::Confirm | Remedy::Adopt => {
+                    Amendment::Confirm { first, crcs: run.iter().map(|fix| fix.crc).collect() }
+                }
+                Remedy::Heal(_) => {
+                    let blocks: Vec<&[u8]> = run.iter().filter_map(new_data).collect();
+                    Amendment::Heal { first, payload: blocks.concat().into() }
+                }
+            };
+            let pending = cx.pending(id, Attempt::write(true));
+            cx.disk.amend(cx.out, pending, amendment);
+            in_flight += 1;
+        }
+        Self { fixes, in_flight, has_failed: false }
+    }
+
+    pub(super) fn on_completed(&mut self, is_ok: bool) {
+        self.in_flight = self.in_flight.saturating_sub(1);
+        self.has_failed |= !is_ok;
+    }
+
+    /// Returns whether the fixes were applied, once their operations have ended.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, counters: &mut Counters) -> Option<bool> {
+        if self.in_flight > 0 {
+            return None;
+        }
+        for fix in self.fixes.drain(..) {
+            match (&fix.remedy, fix.entry) {
+                (Remedy::Serve | Remedy::Adopt, _) => counters.unverified += 1,
+                _ if self.has_failed => {}
+                (Remedy::Heal(_), Entry::Bad(_)) => counters.count_healed(cx, fix.block),
+                (Remedy::Heal(_), _) => counters.corrected += 1,
+                (Remedy::Confirm, _) => {}
+            }
+        }
+        Some(!self.has_failed)
+    }
+}
+
+impl Counters {
+    fn count_healed(&mut self, cx: &mut Context<'_>, block: u64) {
+        self.healed += 1;
+        if self.next_log <= cx.out.now {
+            self.next_log = cx.out.now + LOG_INTERVAL;
+            let (number, offset, count) = (cx.disk.settings.number, block * BLOCK_BYTES, self.healed);
+            let message = format!("volume {number}: the damaged block at byte {offset} was rewritten ({count} so far)");
+            cx.out.log(LogLevel::Warn, message);
+        }
+    }
+}
+
+pub(super) fn new_data(fix: &Fix) -> Option<&[u8]> {
+    match &fix.remedy {
+        Remedy::Heal(data) => Some(data),
+        Remedy::Confirm | Remedy::Adopt | Remedy::Serve => None,
+    }
+}

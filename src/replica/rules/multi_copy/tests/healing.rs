@@ -1,0 +1,184 @@
+//! Blocks that fail their checksums: healing, resync, verify, repair and the scrub.
+
+use super::*;
+use crate::control::checksums::ChecksumStatus;
+use crate::model::ids::NodeId;
+use crate::model::units::{Sector, SectorRange};
+use crate::replica::{DifferenceRequest, ScrubOptions};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// Labs whose tables are complete, and whose block 5 is full of ones.
+fn checked(hosts: &str) -> impl Iterator<Item = Lab> {
+    (0..2).map(move |seed| {
+        let mut lab = Lab::with_checksums(hosts, seed, true);
+        lab.write(5, 1);
+        settle(&mut lab);
+        lab
+    })
+}
+
+fn settle(lab: &mut Lab) {
+    lab.run_for(SECOND);
+    lab.run_until("no scrub is running", |lab| (0..lab.nodes.len()).all(|node| !status(lab, node).is_busy));
+}
+
+fn status(lab: &Lab, node: usize) -> ChecksumStatus {
+    lab.nodes[node].resource.checksum_status(0).unwrap_or_default()
+}
+
+/// Damages block 5 in the same way on each of these nodes.
+fn damage(lab: &mut Lab, nodes: &[usize]) {
+    nodes.iter().for_each(|node| *lab.stored(*node, 5) = 9);
+}
+
+fn assert_unreadable(lab: &mut Lab) {
+    let id = lab.begin_read(5);
+    assert_eq!(lab.await_reply(id), Err(RequestError::Disk));
+    assert_eq!([lab.read(4), lab.read(6)], [0, 0]);
+}
+
+fn schedule(lab: &mut Lab, node: usize, time_of_day: Duration) {
+    lab.call(node, |it, now, actions| it.set_scrub_options(now, 0, ScrubOptions::default(), time_of_day, actions));
+}
+
+#[test]
+fn a_read_heals_its_block_from_the_last_good_copy_before_the_reply() {
+    for mut lab in checked("ccc").chain(checked("ccr")) {
+        damage(&mut lab, &[0, 1]);
+        let id = lab.request(RequestKind::Read(SectorRange { start: Sector(39), sectors: 2 }));
+        assert_eq!(lab.await_reply(id), Ok([[0; 512], [1; 512]].concat()));
+        assert_eq!(*lab.stored(0, 5), 1);
+        settle(&mut lab);
+        assert_eq!([0, 1, 2].map(|node| status(&lab, node).healed_blocks), [1, 1, 0]);
+        lab.await_synchronized();
+    }
+}
+
+#[test]
+fn a_diskless_primary_heals_its_source_and_fails_only_a_block_that_no_copy_has() {
+    for mut lab in checked("dcc") {
+        damage(&mut lab, &[1]);
+        assert_eq!([lab.read(5), *lab.stored(1, 5)], [1, 1]);
+        damage(&mut lab, &[1, 2]);
+        assert_unreadable(&mut lab);
+        lab.write(5, 2);
+        assert_eq!(lab.read(5), 2);
+        assert_eq!([1, 2].map(|node| status(&lab, node).bad_blocks), [0, 0]);
+    }
+}
+
+#[test]
+fn a_hung_copy_does_not_delay_healing_from_another_one() {
+    for mut lab in checked("ccc") {
+        damage(&mut lab, &[0]);
+        lab.stalled.insert(1);
+        let id = lab.begin_read(5);
+        lab.run_for(3 * SECOND);
+        assert_eq!(lab.replies[&id], Ok(vec![1; 4096]));
+    }
+}
+
+#[test]
+fn a_write_during_healing_is_not_undone() {
+    for mut lab in checked("ccc") {
+        for steps in 0..80 {
+            damage(&mut lab, &[0, 1]);
+            let id = lab.begin_read(5);
+            (0..steps).for_each(|_| lab.step());
+            lab.write(5, 10 + steps);
+            lab.await_reply(id).unwrap();
+            lab.run_until_idle();
+            assert_eq!([0, 1, 2].map(|node| *lab.stored(node, 5)), [10 + steps; 3]);
+        }
+    }
+}
+
+#[test]
+fn a_bad_block_is_remembered_across_a_restart_and_healed_when_a_copy_returns() {
+    for mut lab in checked("ccc") {
+        lab.isolate(2);
+        lab.drop_copy(2);
+        damage(&mut lab, &[0, 1]);
+        assert_unreadable(&mut lab);
+        lab.run_for(SECOND);
+        lab.command(1, Command::Down).unwrap();
+        lab.restart(1);
+        lab.run_until("the copy lists its bad block", |lab| status(lab, 1).bad_offsets == [5 * 4096]);
+        lab.rejoin(2);
+        lab.run_until("the block is healed", |lab| status(lab, 0).bad_blocks + status(lab, 1).bad_blocks == 0);
+        lab.await_synchronized();
+    }
+}
+
+#[test]
+fn a_new_copy_gets_healed_data_and_bad_blocks_as_bad() {
+    for (hosts, [first, second]) in [("cc", [0, 1]), ("dcc", [1, 2])] {
+        for mut lab in checked(hosts) {
+            damage(&mut lab, &[first, second]);
+            *lab.stored(first, 7) = 9;
+            lab.add_copy();
+            let new = hosts.len();
+            lab.count_copy(new);
+            assert_eq!(*lab.stored(new, 7), 0);
+            assert_eq!(status(&lab, new).bad_offsets, [5 * 4096]);
+            lab.promote(new);
+            assert_unreadable(&mut lab);
+        }
+    }
+}
+
+#[test]
+fn a_verify_heals_a_damaged_majority_and_has_a_distant_copy_scrubbed() {
+    for mut lab in checked("cccr") {
+        damage(&mut lab, &[0, 1]);
+        *lab.stored(3, 100) = 9;
+        assert_eq!(verify(&mut lab).differing_kib(), 0);
+        settle(&mut lab);
+        assert_eq!(*lab.stored(0, 5), 1);
+        lab.await_synchronized();
+    }
+}
+
+#[test]
+fn only_a_repair_from_a_named_copy_accepts_a_block_that_is_damaged_everywhere() {
+    for (mut lab, from) in checked("ccc").zip([0, 1]) {
+        damage(&mut lab, &[0, 1, 2]);
+        assert_eq!(verify(&mut lab).undecided_kib, 4);
+        lab.repair().unwrap_err();
+        lab.ask(0, DifferenceRequest::AcceptBadBlocks).unwrap_err();
+        assert_unreadable(&mut lab);
+        settle(&mut lab);
+        lab.ask(0, DifferenceRequest::RepairCopies { from: NodeId::new(from), keeps_undo: true }).unwrap();
+        assert_eq!(lab.read(5), 9);
+        assert_eq!([0, 1, 2].map(|node| status(&lab, node).bad_blocks), [0; 3]);
+    }
+}
+
+#[test]
+fn an_only_copy_finds_and_accepts_its_bad_block() {
+    for mut lab in checked("c") {
+        lab.ask(0, DifferenceRequest::Scrub).unwrap();
+        damage(&mut lab, &[0]);
+        lab.ask(0, DifferenceRequest::Scrub).unwrap_err();
+        assert_unreadable(&mut lab);
+        lab.ask(0, DifferenceRequest::AcceptBadBlocks).unwrap();
+        assert_eq!(lab.read(5), 9);
+    }
+}
+
+#[test]
+fn the_scrub_interval_counts_across_restarts() {
+    for mut lab in checked("ccr") {
+        schedule(&mut lab, 2, DAY);
+        damage(&mut lab, &[2]);
+        for (day, healed) in [(30, 0), (31, 1)] {
+            lab.command(2, Command::Down).unwrap();
+            lab.restart(2);
+            schedule(&mut lab, 2, day * DAY);
+            lab.run_for(20 * SECOND);
+            assert_eq!(status(&lab, 2).healed_blocks, healed);
+        }
+        assert!(status(&lab, 2).scrubbed_at_s >= Some((31 * DAY).as_secs()));
+    }
+}

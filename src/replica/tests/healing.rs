@@ -1,0 +1,97 @@
+//! Block checksums on a pair whose peer has none, as kernel DRBD.
+
+use super::*;
+use crate::checksums::ChecksumOptions;
+use crate::replica::ScrubOptions;
+
+/// A node with a new table, on a volume of 3 MiB.
+fn checked(mut settings: Settings) -> Fixture {
+    settings.volumes[0].size_sectors = 768 * BLOCK_SECTORS;
+    let mut fixture = Fixture::new();
+    let layout =
+        Layout::compute(Format::V08, Placement::Internal, DEVICE_BYTES as u64, 1, Striping::default()).unwrap();
+    let mut superblock = Superblock::fresh(&layout);
+    superblock.generations.current = COMMON;
+    superblock.flags = DeviceFlags::CONSISTENT | DeviceFlags::WAS_UP_TO_DATE | DeviceFlags::AL_CLEAN;
+    superblock.effective_size_sectors = settings.volumes[0].size_sectors;
+    fixture.view[layout.superblock as usize..][..4096].copy_from_slice(&superblock.encode());
+    fixture.settings = settings;
+    restart(&mut fixture);
+    fixture
+}
+
+fn restart(fixture: &mut Fixture) {
+    fixture.resource = Resource::new(fixture.settings.clone());
+    let options = ChecksumOptions { is_enabled: true, ..ChecksumOptions::default() };
+    fixture.resource.set_checksum_options(fixture.now, 0, options, &mut Vec::new());
+    let options = ScrubOptions { rate: Some(10 << 10), ..ScrubOptions::default() };
+    fixture.resource.set_scrub_options(fixture.now, 0, options, Duration::from_secs(START_TIME), &mut Vec::new());
+    fixture.attach();
+}
+
+/// A connected Primary whose block 5 is damaged, and the contents that it should have.
+fn damaged_primary() -> (Fixture, Vec<u8>) {
+    let mut fixture = checked(settings());
+    fixture.complete_handshake(&EQUAL);
+    fixture.promote();
+    let written = vec![fixture.write(5, 1) as u8; 4096];
+    fixture.acknowledge();
+    fixture.view[5 * 4096] ^= 1;
+    (fixture, written)
+}
+
+/// Replies to the plain reads with this data until the request has its reply, and returns whether it has succeeded.
+fn serve_reads(fixture: &mut Fixture, id: u64, data: &[u8]) -> bool {
+    while !fixture.replies.contains_key(&id) {
+        let BlockRequest { sector, block_id, .. } =
+            fixture.last_sent(|it| if let Packet::DataRequest(request) = it { Some(*request) } else { None });
+        fixture.sent.clear();
+        let reply = ReadReply { sector, block_id, digest: Bytes::new(), payload: data.to_vec().into() };
+        fixture.peer_sends(Stream::Data, &Packet::DataReply(reply));
+    }
+    fixture.replies[&id]
+}
+
+#[test]
+fn a_plain_read_heals_a_block_only_with_the_expected_checksum() {
+    let (mut fixture, written) = damaged_primary();
+    let id = fixture.read(5, 1);
+    assert!(!serve_reads(&mut fixture, id, &[0xee; 4096]));
+    let id = fixture.read(5, 1);
+    assert!(serve_reads(&mut fixture, id, &written));
+    assert_eq!(fixture.data, written);
+    assert_eq!(fixture.stable[5 * 4096..][..4096], written);
+}
+
+#[test]
+fn a_peer_that_never_replies_costs_only_the_read_and_why_names_the_block() {
+    let (mut fixture, _) = damaged_primary();
+    let id = fixture.read(5, 1);
+    fixture.advance_time(Duration::from_secs(61));
+    assert_eq!(fixture.replies.get(&id), Some(&false));
+    assert_eq!((fixture.state().disk, fixture.bits()), (DiskState::UpToDate, Vec::new()));
+    assert!(fixture.resource.warnings(fixture.now, 0)[0].fact.ends_with("at byte 20480"));
+}
+
+#[test]
+fn a_resync_target_without_checksums_is_refused_a_damaged_block() {
+    let mut fixture = checked(settings());
+    fixture.become_source(&[5]);
+    fixture.view[5 * 4096] ^= 1;
+    let request = BlockRequest { sector: BlockIndex(5).sector(), block_id: BlockId::RESYNC, bytes: 4096 };
+    fixture.peer_sends(Stream::Data, &Packet::ResyncDataRequest(request));
+    assert!(fixture.sent.iter().any(|packet| matches!(packet, Packet::NegResyncDataReply(_))));
+    assert_eq!((fixture.state().disk, fixture.bits()), (DiskState::UpToDate, vec![5]));
+}
+
+#[test]
+fn a_scrub_keeps_its_rate_and_resumes_after_a_crash() {
+    let mut fixture = checked(Settings { peers: Vec::new(), ..settings() });
+    let percent = |fixture: &Fixture| fixture.resource.checksum_status(0).unwrap().scrub_percent;
+    fixture.advance_time(Duration::from_secs(90));
+    assert_eq!(percent(&fixture), Some(33));
+    restart(&mut fixture);
+    assert_eq!(percent(&fixture), Some(33));
+    fixture.advance_time(Duration::from_secs(600));
+    assert_eq!(percent(&fixture), None);
+}
