@@ -8,6 +8,7 @@ mod sim {
     pub(crate) mod activity_log;
     pub(crate) mod automatic_resync;
     pub(crate) mod checkpoints;
+    pub(crate) mod checksums;
     pub(crate) mod client;
     pub(crate) mod clock;
     pub(crate) mod contents;

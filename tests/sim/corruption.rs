@@ -119,7 +119,8 @@ impl Simulation {
 
     /// While faults happen, the operator verifies corrupted blocks and repairs those that are marked.
     pub(crate) fn maybe_repair(&mut self) {
-        if self.is_recovering || !self.can_repair_online() || !self.operator.has_no_pending_command() {
+        let can_repair = self.can_repair_online() && self.profile.checksums.is_none();
+        if self.is_recovering || !can_repair || !self.operator.has_no_pending_command() {
             return;
         }
         for volume in 0..self.volumes() {

@@ -17,6 +17,7 @@ use shimai::model::ids::Ticket;
 use shimai::replica::action::DiskOperation;
 use shimai::replica::event::DiskError;
 
+use crate::checksums::damage::LostWrite;
 use crate::contents::{Contents, SECTOR, is_zero};
 use crate::rng::Rng;
 
@@ -35,6 +36,7 @@ pub(crate) struct Disk {
     pub(crate) unreadable: std::collections::BTreeSet<u64>,
     /// Every operation fails.
     pub(crate) dead: bool,
+    pub(crate) lost_write: Option<LostWrite>,
     cache: VecDeque<Change>,
     in_flight: BTreeMap<u64, InFlight>,
     ended: u64,
@@ -218,7 +220,7 @@ impl Disk {
         &mut self,
         incarnation: u32,
         ticket: Ticket,
-        operation: DiskOperation,
+        mut operation: DiskOperation,
         fails: bool,
         other_ended_before: u64,
         rng: &mut Rng,
@@ -235,6 +237,7 @@ impl Disk {
                 }
             }
         }
+        self.lose_write(&mut operation);
         let bad = span_of(&operation)
             .is_some_and(|((from, to), changes)| !changes && self.unreadable.range(from..to).next().is_some());
         let read_early = match span_of(&operation) {

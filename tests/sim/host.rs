@@ -14,7 +14,7 @@ use shimai::replica::action::{Area, DiskOperation};
 use shimai::replica::event::{Event, RememberedSizes};
 
 use crate::clock::Clock;
-use crate::disk::{Disk, Span};
+use crate::disk::{Disk, Span, span_of};
 use crate::inspect::VolumeState;
 use crate::nbd::Connection;
 use crate::profile::{Profile, name};
@@ -78,7 +78,11 @@ pub(crate) struct Node {
 impl Simulation {
     pub(crate) fn begin_disk(&mut self, node: usize, volume: usize, ticket: Ticket, mut operation: DiskOperation) {
         self.hash = mix(self.hash ^ ticket.0);
-        if area_of(&operation) == Area::Data {
+        // With external metadata, the checksum table follows the data.
+        let is_table = self.profile.checksums.is_some()
+            && self.profile.external.is_some()
+            && span_of(&operation).is_some_and(|((start, _), _)| start >= self.layouts[volume].usable_sectors);
+        if area_of(&operation) == Area::Data && !is_table {
             self.before_data_operation(node, volume, &operation);
             self.misdirect(node, volume, &mut operation);
         }
@@ -254,8 +258,7 @@ impl Node {
             if profile.external.is_some() {
                 disks.push(Disk::new(profile.metadata_bytes(volume)));
             }
-            let layout = profile.own_layout(node, volume);
-            prepare(&mut disks[profile.metadata_device(volume)], profile, &layout, node, is_in_sync);
+            prepare(&mut disks, profile, volume, node, is_in_sync);
         }
         disks
     }
@@ -289,18 +292,25 @@ impl Node {
 }
 
 /// Writes metadata as `create-md` leaves it, or as a pair that was in sync would.
-fn prepare(disk: &mut Disk, profile: &Profile, layout: &Layout, node: usize, is_in_sync: bool) {
+fn prepare(disks: &mut [Disk], profile: &Profile, volume: usize, node: usize, is_in_sync: bool) {
+    let layout = &profile.own_layout(node, volume);
+    let (checksums, usable_bytes) = (profile.checksums.filter(|_| is_in_sync), layout.usable_sectors * 512);
     let mut superblock = Superblock::fresh(layout);
     if is_in_sync && profile.different_disk.is_none_or(|(odd, _)| odd != node) {
         superblock.generations.current = GenerationId(mix(profile.seed) & !1 | 16);
         superblock.flags = DeviceFlags::CONSISTENT | DeviceFlags::WAS_UP_TO_DATE | DeviceFlags::AL_CLEAN;
-        superblock.effective_size_sectors = layout.usable_sectors;
+        superblock.effective_size_sectors = checksums.map_or(usable_bytes, |it| it.data_bytes(usable_bytes)) / 512;
         if layout.format == Format::V09 {
             superblock.node_id = NodeId::new(node as u8);
             superblock.peers[1 - node].bitmap_index = Some(0);
         }
     }
-    disk.prepare(layout.superblock, &Bytes::copy_from_slice(&superblock.encode()));
+    let mut block = superblock.encode();
+    if let Some(checksums) = checksums {
+        checksums.format(node, &mut disks[volume], usable_bytes, &mut block);
+    }
+    let disk = &mut disks[profile.metadata_device(volume)];
+    disk.prepare(layout.superblock, &Bytes::copy_from_slice(&block));
     for number in 0..layout.striping.ring_blocks() {
         disk.prepare(layout.activity_log_block_offset(number), &Bytes::copy_from_slice(&initialised_block()));
     }

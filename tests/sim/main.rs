@@ -14,6 +14,7 @@
 //! oracle                         the guarantees given to clients
 //! invariants, disk_invariants    the checks; invariants/stale covers old copies, invariants/excuses has the exemptions
 //! checkpoints, history, zones    checks of checkpoints and of the clients' history
+//! checksums                      block checksums and silent damage, for this simulator and for multi_copy
 //! crash_image                    a disk's state after a power loss
 //! cluster                        the same pair under the cluster manager
 //! multi_copy                     separate: two to six hosts under the multi-copy rules and the cluster manager
@@ -25,6 +26,7 @@
 mod activity_log;
 mod automatic_resync;
 mod checkpoints;
+mod checksums;
 mod client;
 mod clock;
 mod cluster;

@@ -15,9 +15,13 @@ use crate::cluster::{self, faults::Profile as Cluster};
 use crate::multi_copy;
 use crate::profile::{DiskLatency, FIRST_WITH_EXTENSIONS, Fault, MILLISECOND, Profile, SECOND};
 use crate::runner::{Outcome, env_number, run, run_each};
+use crate::scenarios::damaged_metadata;
 
 /// A mutant, its seed budget and the profile generator that finds it.
 pub(crate) type MutantCase<P> = (Mutant, u64, fn(u64) -> P);
+
+const METADATA_MUTANTS: &[MutantCase<u64>] =
+    &[(Mutant::IgnoreSuperblockCopy, 4, |seed| seed), (Mutant::IgnoreBitmapChecksum, 4, |seed| seed)];
 
 const REPLICA_MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::WriteWithoutActivityRecord, 20, Profile::draw),
@@ -307,6 +311,7 @@ fn missed<P>(cases: &[MutantCase<P>], run: fn(P, bool) -> Outcome) -> Vec<u32> {
 fn every_mutant_is_found() {
     let missed = [
         missed(REPLICA_MUTANTS, run),
+        missed(METADATA_MUTANTS, damaged_metadata::run),
         missed(CLUSTER_MUTANTS, cluster::runner::run),
         missed(multi_copy::mutants::MUTANTS, multi_copy::runner::run),
     ]
@@ -327,6 +332,7 @@ fn search_seeds<P>(cases: &[MutantCase<P>], run: fn(P, bool) -> Outcome) {
 #[test]
 fn search_for_one_mutant() {
     search_seeds(REPLICA_MUTANTS, run);
+    search_seeds(METADATA_MUTANTS, damaged_metadata::run);
     search_seeds(CLUSTER_MUTANTS, cluster::runner::run);
     search_seeds(multi_copy::mutants::MUTANTS, multi_copy::runner::run);
 }

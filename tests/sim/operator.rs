@@ -352,6 +352,10 @@ impl Simulation {
             {
                 return self.fail("D5", format!("block {block} was added to volume {volume}, and differs"));
             }
+            if self.profile.checksums.is_some() && !crate::contents::is_zero(&here.read(old, one - old)) {
+                // Erasing the space would be damage.
+                return;
+            }
             // The oracle expects unwritten sectors to be zeroes, not old metadata.
             self.nodes.iter_mut().for_each(|node| node.disks[volume].erase((old, one)));
             self.checkpoints.blank(volume, (old, one));

@@ -15,12 +15,15 @@ use shimai::wire::framing::Features;
 use shimai::wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
 use crate::activity_log::{LogScale, draw_log_scale};
+use crate::checksums::Checksums;
 use crate::network::LinkParameters;
 use crate::rng::{Rng, mix};
 
 pub(crate) const MICROSECOND: u64 = 1_000;
 pub(crate) const MILLISECOND: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1_000_000_000;
+
+pub(crate) const HOST_NAMES: [&str; 6] = ["alice", "bob", "carol", "dave", "erin", "frank"];
 
 /// The largest volume size for which faults that cause a full resync are enabled.
 const FULL_SYNC_MEBIBYTES_MAX: u64 = 6;
@@ -228,6 +231,7 @@ pub(crate) struct Profile {
     /// A cluster manager starts and promotes the machines.
     pub(crate) is_managed: bool,
     pub(crate) has_automatic_resync: bool,
+    pub(crate) checksums: Option<Checksums>,
     pub(crate) peer: PeerSettings,
     pub(crate) volume: VolumeSettings,
 }
@@ -416,6 +420,7 @@ impl Profile {
             is_managed: false,
             has_automatic_resync: false,
             has_devices: false,
+            checksums: None,
             peer: draw_peer(volumes > 1, rng),
             volume: draw_volume(large, rng),
         };
@@ -658,7 +663,9 @@ impl Profile {
     /// Returns the layout of the largest volume that fits on both nodes' disks.
     pub(crate) fn layout(&self, volume: usize) -> Layout {
         let [first, second] = [0, 1].map(|node| self.own_layout(node, volume));
-        if second.usable_sectors < first.usable_sectors { second } else { first }
+        let layout = if second.usable_sectors < first.usable_sectors { second } else { first };
+        let data_sectors = self.checksums.map(|it| it.data_bytes(layout.usable_sectors * 512) / 512);
+        Layout { usable_sectors: data_sectors.unwrap_or(layout.usable_sectors), ..layout }
     }
 
     /// Returns the layout that a node's disk would have on its own.
@@ -749,7 +756,7 @@ impl Profile {
 
 /// The name of the simulated node with this index.
 pub(crate) fn name(node: usize) -> &'static str {
-    ["alice", "bob"][node]
+    HOST_NAMES[node]
 }
 
 fn layout(format: Format, bytes: u64) -> Layout {

@@ -13,10 +13,12 @@ use std::time::Duration;
 use nix::time::{ClockId, clock_gettime};
 use shimai::io::clock;
 
+use crate::checksums::driver::{HEALED, REFUSED, TABLES};
+use crate::checksums::pair::ROUNDS;
 use crate::known_failures::{KNOWN_FAILURES, is_known_failure};
 use crate::profile::{
     FIRST_ANY_STATE, FIRST_HIGH_FAULT, FIRST_WITH_EXTENSIONS, FIRST_WITH_SPLIT_BRAINS, FIRST_WITH_TWO_PRIMARIES,
-    MILLISECOND, Profile, SECOND, name,
+    HOST_NAMES, MILLISECOND, Profile, SECOND, name,
 };
 use crate::rng::mix;
 use crate::simulation::{Failure, KINDS, ScheduledEvent, Simulation};
@@ -27,6 +29,8 @@ const RECOVERY_TIMEOUT: u64 = 300 * SECOND;
 const EVENTS_MAX: u64 = 1_000_000;
 /// Lines of the timeline that a failure prints.
 const TAIL: usize = 120;
+/// The number of failures after which a test stops.
+pub(crate) const FAILURES_MAX: usize = 300;
 
 /// The result of one simulation run.
 pub(crate) struct Outcome {
@@ -98,6 +102,9 @@ impl Outcome {
 fn run_fault_phase(sim: &mut Simulation) {
     begin_with(sim, Simulation::begin_faults);
     let horizon = sim.profile.horizon;
+    if let Some(checksums) = sim.profile.checksums {
+        return checksums.run_faults(sim, horizon, ROUNDS);
+    }
     while sim.step(horizon) && is_within_event_limit(sim) {}
 }
 
@@ -131,7 +138,10 @@ pub(crate) fn run_recovery_phase(sim: &mut Simulation) {
     }
     let calm = sim.now + 6 * SECOND;
     while sim.step(calm) && is_within_event_limit(sim) {}
-    sim.repair_corruption();
+    match sim.profile.checksums {
+        Some(checksums) => checksums.finish(sim),
+        None => sim.repair_corruption(),
+    }
     sim.finish_background_writes();
     if sim.failure.is_none() {
         sim.check_end();
@@ -275,16 +285,15 @@ impl Totals {
         for (what, count) in &self.counts {
             println!("  {count:>9}  {what}");
         }
-        let mut by_invariant: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-        for (seed, failure) in &self.failures {
-            by_invariant.entry(failure.invariant).or_default().push(*seed);
+        // Failures are alike if they begin with the same words, apart from numbers and host names.
+        let mut kinds: BTreeMap<(&str, String), (Vec<u64>, &str)> = BTreeMap::new();
+        for (seed, Failure { invariant, what }) in &self.failures {
+            let words =
+                what.split(|it: char| !it.is_alphabetic()).filter(|it| !it.is_empty() && !HOST_NAMES.contains(it));
+            kinds.entry((invariant, words.take(9).collect())).or_insert((Vec::new(), what)).0.push(*seed);
         }
-        for (invariant, seeds) in by_invariant {
-            println!("  FAILED {invariant}: {} seeds, for example {:?}", seeds.len(), &seeds[..seeds.len().min(8)]);
-        }
-        for (seed, failure) in self.failures.iter().take(20) {
-            let what: String = failure.what.chars().take(400).collect();
-            println!("  seed {seed}: {}: {what}", failure.invariant);
+        for ((invariant, _), (seeds, what)) in kinds {
+            println!("FAILED {invariant} in {} seeds {seeds:?}: {what}", seeds.len());
         }
     }
 }
@@ -343,7 +352,7 @@ fn invariants_hold_for_all_seeds() {
     let default = if cfg!(debug_assertions) { 10 } else { 2000 };
     let seeds = env_number("SHIMAI_SIM_SEEDS").unwrap_or(default);
     let before = cpu_seconds();
-    let totals = run_many(base, seeds, Profile::from_seed, 20 + KNOWN_FAILURES.len());
+    let totals = run_many(base, seeds, Profile::any, FAILURES_MAX + KNOWN_FAILURES.len());
     totals.report(cpu_seconds() - before);
     let (open, new): (Vec<_>, Vec<_>) =
         totals.failures.iter().partition(|(seed, failure)| is_known_failure(*seed, failure.invariant));
@@ -354,17 +363,20 @@ fn invariants_hold_for_all_seeds() {
         KNOWN_FAILURES.iter().map(|(seed, _)| *seed).filter(|seed| range.contains(seed) && holds(seed)).collect();
     assert!(!new.is_empty() || settled.is_empty(), "these seeds pass now; remove them from the list: {settled:?}");
     if let Some((seed, failure)) = new.first() {
-        explain(Profile::from_seed(*seed), false);
+        explain(Profile::any(*seed), false);
         panic!("seed {seed} violates {}: {}", failure.invariant, failure.what);
+    }
+    for counter in [HEALED, REFUSED, TABLES].into_iter().filter(|_| totals.seeds >= 2000) {
+        assert!(totals.count(counter) * 50 > totals.seeds, "only {} {counter}", totals.count(counter));
     }
 }
 
 /// Runs the first seeds of a range. The counter `required_counter` must exceed `percent` per hundred runs.
 fn run_seed_range(first: u64, required_counter: &str, percent: u64) {
     let seeds = if cfg!(debug_assertions) { 3 } else { 400 };
-    let totals = run_many(first, seeds, Profile::from_seed, 1);
+    let totals = run_many(first, seeds, Profile::any, 1);
     if let Some((seed, failure)) = totals.failures.first() {
-        explain(Profile::from_seed(*seed), false);
+        explain(Profile::any(*seed), false);
         panic!("seed {seed} violates {}: {}", failure.invariant, failure.what);
     }
     let count = totals.count(required_counter);
@@ -421,7 +433,7 @@ fn invariants_with_many_exemptions_are_still_checked_often() {
 #[test]
 fn one_seed() {
     let Some(seed) = env_number("SHIMAI_SIM_SEED") else { return };
-    if let Some(failure) = explain(Profile::from_seed(seed), true) {
+    if let Some(failure) = explain(Profile::any(seed), true) {
         panic!("seed {seed} violates {}: {}", failure.invariant, failure.what);
     }
 }
@@ -430,7 +442,7 @@ fn one_seed() {
 fn simulation_of_a_seed_is_deterministic() {
     let seeds = if cfg!(debug_assertions) { 3 } else { 200 };
     for seed in 1..=seeds {
-        let [first, second] = [0, 1].map(|_| run(Profile::from_seed(seed), false));
+        let [first, second] = [0, 1].map(|_| run(Profile::any(seed), false));
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");
     }
 }

@@ -19,6 +19,7 @@ use shimai::replica::event::{Command, Event, RememberedSizes};
 use shimai::replica::handler::Handler;
 
 use crate::checkpoints::Checkpoints;
+use crate::checksums::watch::{WATCHED, Watch};
 use crate::client::Client;
 use crate::history::History;
 use crate::host::{Node, Process};
@@ -226,6 +227,7 @@ pub(crate) struct Simulation {
     pub(crate) devices: [crate::device::DeviceHost; 2],
     pub(crate) operator: Operator,
     pub(crate) oracle: Oracle,
+    pub(crate) watch: Watch,
     /// The read history of each volume.
     pub(crate) histories: Vec<History>,
     pub(crate) invariants: InvariantState,
@@ -261,13 +263,18 @@ impl Simulation {
         let volumes = profile.device_bytes.len();
         let layouts: Vec<Layout> = (0..volumes).map(|volume| profile.layout(volume)).collect();
         let nodes = [0, 1].map(|node| Node::new(&profile, node));
+        let mut oracle = Oracle::new(volumes);
+        if profile.checksums.is_some_and(|it| it.mode.has_damage()) {
+            oracle.corrupted[0].extend(WATCHED);
+        }
         Self {
             network: Network::new(profile.wire.clone()),
             filter: PacketFilter::new(profile.features),
             client: Client::new(volumes),
             devices: Default::default(),
             operator: Operator::new(&profile),
-            oracle: Oracle::new(volumes),
+            oracle,
+            watch: Watch::new(profile.checksums, volumes),
             histories: vec![History::default(); volumes],
             checkpoints: Checkpoints::default(),
             invariants: InvariantState::new(volumes, profile.starts_in_sync),
@@ -452,6 +459,7 @@ impl Simulation {
         let automatic = crate::automatic_resync::options(Default::default(), self.profile.has_automatic_resync);
         resource.set_automatic_options(automatic);
         resource.scale_activity_logs(self.profile.log_scale);
+        self.watch.on_start(node, &mut resource, host.clock.read(self.now));
         host.process = Some(Process {
             facts: (0..volumes).map(|volume| facts(&resource, volume)).collect(),
             resource,
@@ -515,6 +523,9 @@ impl Simulation {
         let mut actions = std::mem::take(&mut self.actions);
         call(&mut process.resource, &mut actions);
         process.resource.check();
+        if let Err(Failure { invariant, what }) = self.watch.observe(node, &process.resource, &mut actions) {
+            self.fail(invariant, what);
+        }
         self.hash = mix(self.hash ^ (actions.len() as u64) << 8 ^ node as u64);
         // Do not check one packet's actions against the state that a later packet of the same read produces.
         let before_change = if may_be_several { actions.iter().position(is_change).unwrap_or(0) } else { 0 };

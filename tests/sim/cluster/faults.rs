@@ -108,6 +108,7 @@ pub(crate) struct Profile {
     pub(crate) has_faulty_disks: bool,
     /// True if an operator attaches and detaches the volume.
     pub(crate) has_attachments: bool,
+    pub(crate) has_checksums: bool,
 }
 
 impl Profile {
@@ -124,6 +125,7 @@ impl Profile {
             seed,
 
             means: None,
+            has_checksums: false,
             faults,
             horizon: rng.within(4, 16) * SECOND,
             fences: rng.below(4) == 0,
@@ -275,7 +277,7 @@ impl Profile {
         }
         pair.load.hot.iter_mut().for_each(|sector| *sector = *sector % 1500 + 2 * CLIENT_BLOCKS as u64 * BLOCK);
         (pair.load.gap, pair.load.sectors_max) = (pair.load.gap.max(100 * MILLISECOND), pair.load.sectors_max.min(16));
-        pair
+        if self.has_checksums { pair.with_checksums(crate::checksums::Mode::Intact) } else { pair }
     }
 }
 

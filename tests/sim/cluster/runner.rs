@@ -3,6 +3,7 @@
 use super::attachments::{ATTACHED, Attachments};
 use super::faults::{self, Fault, Profile};
 use super::simulation::ClusterSimulation;
+use crate::checksums::Mode;
 use crate::profile::SECOND;
 use crate::runner::{Outcome, catch_panic, cpu_seconds, describe, env_number, run_each};
 
@@ -97,6 +98,7 @@ fn run_seeds(test: &str, generate: fn(u64) -> Profile, required_counter: &str) {
 
 /// Like `run_seeds`, with another default number of seeds.
 fn run_seeds_or(default_seeds: u64, test: &str, generate: fn(u64) -> Profile, required_counter: &str) {
+    let generate = |seed| Profile { has_checksums: Mode::draw(seed) == Some(Mode::Intact), ..generate(seed) };
     if let Some(seed) = env_number("SHIMAI_GRANTS_SEED") {
         return assert!(!show(&generate(seed)), "seed {seed} violates an invariant");
     }

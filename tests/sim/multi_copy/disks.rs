@@ -56,12 +56,14 @@ impl Storage {
             Layout::compute(format, placement, bytes, slots, Striping::default()).expect("the device is large enough")
         };
         let data_sectors = profile.data_bytes / SECTOR;
+        let has_room = |bytes: &u64| profile.checksums.is_none_or(|it| it.data_bytes(*bytes) >= profile.data_bytes);
+        let usable_bytes = (profile.data_bytes..).step_by(4096).find(has_room).expect("some size has room");
         let (layout, data_bytes) = if profile.has_external_metadata {
-            (compute(Placement::FlexibleExternal, METADATA_DEVICE_BYTES), profile.data_bytes)
+            (compute(Placement::FlexibleExternal, METADATA_DEVICE_BYTES), usable_bytes)
         } else {
-            let sizes = (1..).map(|pages| profile.data_bytes + pages * 4096);
+            let sizes = (1..).map(|pages| usable_bytes + pages * 4096);
             let mut layouts = sizes.map(|bytes| (compute(Placement::Internal, bytes), bytes));
-            layouts.find(|(layout, _)| layout.usable_sectors >= data_sectors).expect("some size has room")
+            layouts.find(|(layout, _)| layout.usable_sectors >= usable_bytes / SECTOR).expect("some size has room")
         };
         let mut superblock = Superblock::fresh(&layout);
         if let Some(generation) = generation {
@@ -84,7 +86,13 @@ impl Storage {
         if profile.has_external_metadata {
             storage.devices.resize(2 * volumes, Disk::new(METADATA_DEVICE_BYTES));
         }
-        let [superblock, log_block] = [superblock.encode(), initialised_block()].map(|it| Bytes::copy_from_slice(&it));
+        let mut block = superblock.encode();
+        if let Some(checksums) = profile.checksums.filter(|_| generation.is_some()) {
+            storage.devices[..volumes]
+                .iter_mut()
+                .for_each(|disk| checksums.format(host, disk, usable_bytes, &mut block));
+        }
+        let [superblock, log_block] = [block, initialised_block()].map(|it| Bytes::copy_from_slice(&it));
         for volume in 0..volumes {
             let device = storage.metadata_device(volume);
             storage.devices[device].prepare(layout.superblock, &superblock);
@@ -163,6 +171,9 @@ impl Simulation {
         | DiskOperation::Flush { area }) = operation;
         self.note(|| format!("{}: disk {volume} #{} {area:?} {}", NAMES[host], ticket.0, describe(&operation)));
         match (area, span_of(&operation)) {
+            // With external metadata, the checksum table follows the data.
+            (Area::Data, Some(((start, _), true)))
+                if self.profile.has_external_metadata && start * SECTOR >= self.profile.data_bytes => {}
             (Area::Data, Some((span, true))) => {
                 self.check_overwrite(host);
                 self.check_resync_extent(host, volume, span);

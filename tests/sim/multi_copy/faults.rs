@@ -130,7 +130,7 @@ impl Simulation {
         self.send_requests(step.requests);
     }
 
-    fn inject(&mut self, fault: Fault, [host, other]: [HostId; 2], duration: u64) {
+    pub(super) fn inject(&mut self, fault: Fault, [host, other]: [HostId; 2], duration: u64) {
         let duration = if fault == Fault::PromoteAlone { duration + QUORUM_LOSS_TIME } else { duration };
         let until = self.now + duration;
         self.note(|| {

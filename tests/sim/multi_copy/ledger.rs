@@ -86,7 +86,8 @@ impl Ledger {
             cells: vec![vec![Cell::default(); 2 * profile.blocks.len()]; profile.volumes],
             last_stamp: 0,
             may_resync_extents: false,
-            may_resync_all: profile.origin == super::profile::Origin::Blank,
+            may_resync_all: profile.origin == super::profile::Origin::Blank
+                || profile.checksums.is_some_and(|it| it.mode.has_damage()),
             is_corrupted: false,
             checkpoint_images: Vec::new(),
         }

@@ -17,6 +17,7 @@
 //! invariants            R1 to R5 of `docs/dev/multi-copy.md`
 //! activity_log          the invariants of the automatic activity log
 //! undo, checkpoints     undo snapshots and checkpoints, with their invariants
+//! checksums             block checksums and silent damage
 //! faults, operator      injected faults and admin commands
 //! lasting               disks and links that stay hung, slow or far away
 //! changes               adding, removing and replacing copies
@@ -32,6 +33,7 @@ mod alone;
 mod attachments;
 mod changes;
 mod checkpoints;
+mod checksums;
 mod clients;
 mod daemon;
 mod device;

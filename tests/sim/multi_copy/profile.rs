@@ -11,6 +11,7 @@ use shimai::replica::settings::{Congestion, OnIoError, PeerSettings, ResyncSetti
 use super::lasting::Lasting;
 use super::simulation::NAMES;
 use crate::activity_log::{LogScale, draw_log_scale};
+use crate::checksums::Checksums;
 use crate::profile::{MICROSECOND, MILLISECOND, SECOND};
 use crate::rng::Rng;
 
@@ -184,6 +185,7 @@ pub(crate) struct Profile {
     pub(crate) volume: VolumeSettings,
     pub(crate) peer: PeerSettings,
     pub(crate) log_scale: LogScale,
+    pub(crate) checksums: Option<Checksums>,
     /// True if a client writes to each extent in turn at the end.
     pub(crate) ends_with_sequential_writer: bool,
     pub(crate) has_handlers: bool,
@@ -376,7 +378,7 @@ impl Profile {
     }
 
     /// Starts from disks that were built equal. The catalog does that only for a single volume.
-    fn seeded(self) -> Self {
+    pub(super) fn seeded(self) -> Self {
         Self { origin: Origin::Seeded, volumes: 1, ..self }
     }
 
@@ -454,6 +456,7 @@ impl Profile {
             has_handlers: rng.chance(200),
             has_automatic_timeouts: Rng::new(seed).fork(23).coin(),
             lasting: None,
+            checksums: None,
             fails_without_quorum: rng.chance(200),
             disk_latency: (0..hosts).map(|_| rng.spread(100 * MICROSECOND, 8 * MILLISECOND)).collect(),
             link_latency,

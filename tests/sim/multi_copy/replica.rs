@@ -154,6 +154,7 @@ impl Simulation {
         let (mut actions, run) = (std::mem::take(&mut replica.actions), replica.run);
         work(&mut replica.resource, clock, &mut actions);
         replica.events += 1;
+        let observed = self.watch.observe(host, &replica.resource, &mut actions);
         let is_check_due = replica.events.is_multiple_of(CHECK_INTERVAL);
         if is_check_due {
             replica.resource.check();
@@ -163,6 +164,9 @@ impl Simulation {
             || !replica.resource.is_multi_copy()
             || actions.iter().any(|action| matches!(action, Action::Answer { .. } | Action::Log { .. }));
         self.hash = mix(self.hash ^ (actions.len() as u64) << 8 ^ host as u64);
+        if let Err(failure) = observed {
+            self.fail(failure.invariant, failure.what);
+        }
         self.update_device(host);
         if let Some(report) = &report {
             self.note(|| format!("{}: {}", NAMES[host], describe_report(report)));
@@ -382,6 +386,7 @@ impl Simulation {
         let automatic = crate::automatic_resync::options(timeouts, self.profile.has_automatic_resync);
         resource.set_automatic_options(automatic);
         resource.scale_activity_logs(self.profile.log_scale);
+        self.watch.on_start(host, &mut resource, now);
         self.hosts[host].device.offer_record(&mut resource, now);
         self.operator.runs += 1;
         self.hosts[host].replica = Some(Box::new(Replica {

@@ -1,14 +1,15 @@
 //! Runs multi-copy simulations from startup through faults to recovery, for one seed or many.
 
-use std::collections::BTreeMap;
-
+use super::checksums::ROUNDS;
 use super::device::{DISKLESS_TAKEOVERS, TAKEOVERS};
 use super::invariants::{LEFT_DISKS, RESYNCED_DISKS};
 use super::profile::{Origin, Profile};
 use super::restarts::{self, CONVERSIONS, REPLACEMENTS};
 use super::simulation::{Scheduled, Simulation};
+use crate::checksums::Mode;
+use crate::checksums::driver::{HEALED, REFUSED, TABLES};
 use crate::profile::{MILLISECOND, SECOND};
-use crate::runner::{Outcome, Totals, catch_panic, cpu_seconds, env_number, run_each};
+use crate::runner::{FAILURES_MAX, Outcome, catch_panic, cpu_seconds, env_number, run_each};
 
 /// The number of seeds that each test runs unless `SHIMAI_COPIES_SEEDS` is set.
 const SEEDS: u64 = if cfg!(debug_assertions) { 4 } else { 500 };
@@ -25,8 +26,6 @@ const COMMON_COVERAGE: [(&str, u64); 7] = [
     ("devices failed at a restart", 10),
     ("devices that outlast a failover", 1),
 ];
-/// The number of failures after which a test stops.
-const FAILURES_MAX: usize = 100;
 
 pub(crate) fn run(profile: Profile, verbose: bool) -> Outcome {
     let mut sim = Simulation::new(profile, verbose);
@@ -80,9 +79,13 @@ fn run_phases(sim: &mut Simulation) {
     sim.begin_faults();
     let mut attachments = super::attachments::of(&sim.profile);
     let horizon = sim.profile.horizon;
-    match &mut attachments {
-        Some(attachments) => attachments.run(sim, horizon),
-        None => sim.run(horizon),
+    match (&mut attachments, sim.profile.checksums) {
+        (Some(attachments), _) => attachments.run(sim, horizon),
+        (None, Some(checksums)) => {
+            sim.clients.are_stopped = matches!(checksums.mode, Mode::Rounds(_));
+            checksums.run_faults(sim, horizon, ROUNDS);
+        }
+        (None, None) => sim.run(horizon),
     }
     // The recovery from one fault may trigger the next.
     while sim.failure.is_none() && sim.now < sim.faults.busy_until + POLL_INTERVAL {
@@ -96,11 +99,14 @@ fn run_phases(sim: &mut Simulation) {
     }
     sim.clients.are_stopped = true;
     run_until(sim, |sim| sim.recovery_blocker().or_else(|| sim.unfinished_work()).or_else(|| sim.unretired_extents()));
+    if let Some(checksums) = sim.profile.checksums {
+        checksums.finish(sim);
+    }
     sim.check_copies_are_equal();
     if sim.profile.ends_with_sequential_writer && sim.failure.is_none() {
         sim.write_sequentially();
     }
-    if sim.profile.ends_with_corruption && sim.failure.is_none() {
+    if sim.profile.ends_with_corruption && sim.profile.checksums.is_none() && sim.failure.is_none() {
         // A delayed message could still move the role.
         sim.run(2 * SECOND);
         run_until(sim, |sim| sim.recovery_blocker().or_else(|| sim.unfinished_work()));
@@ -153,21 +159,6 @@ pub(super) fn run_until(sim: &mut Simulation, blocker: impl Fn(&mut Simulation) 
     }
 }
 
-/// Prints each distinct failure with its seeds. Failures are alike if they differ only in numbers and host names.
-fn print_failures(totals: &Totals) {
-    let mut kinds: BTreeMap<String, (Vec<u64>, &str)> = BTreeMap::new();
-    for (seed, failure) in &totals.failures {
-        let what = if failure.invariant == "R5" { failure.what.split(':').next().unwrap_or("") } else { &failure.what };
-        let what = super::simulation::NAMES.iter().fold(what.to_owned(), |text, name| text.replace(name, "HOST"));
-        let kind = format!("{}: {}", failure.invariant, what.replace(|it: char| it.is_ascii_digit(), ""));
-        kinds.entry(kind).or_insert((Vec::new(), &failure.what)).0.push(*seed);
-    }
-    for (kind, (seeds, what)) in kinds {
-        let invariant = kind.split(':').next().unwrap_or("");
-        println!("KIND {invariant} in {} seeds {:?}: {what}", seeds.len(), &seeds[..seeds.len().min(8)]);
-    }
-}
-
 /// Runs as many seeds as the environment requests. Each of `coverage` must be counted that often per 1000 seeds.
 fn run_seeds(test: &str, generate: fn(u64) -> Profile, coverage: &[(&str, u64)]) {
     let seeds = env_number("SHIMAI_COPIES_SEEDS").unwrap_or(SEEDS);
@@ -184,6 +175,7 @@ fn run_so_many_seeds(test: &str, generate: fn(u64) -> Profile, seeds: u64, cover
     let generate =
         |seed: u64| Profile { has_automatic_resync: crate::automatic_resync::is_drawn(seed), ..generate(seed) };
     let generate = |seed| names.iter().fold(generate(seed), |profile, names| profile.with_named_faults(names));
+    let generate = |seed| generate(seed).with_drawn_checksums();
     if let Some(seed) = env_number("SHIMAI_COPIES_SEED") {
         let outcome = run(generate(seed), true);
         outcome.timeline.iter().for_each(|line| println!("{line}"));
@@ -194,7 +186,6 @@ fn run_so_many_seeds(test: &str, generate: fn(u64) -> Profile, seeds: u64, cover
     let before = cpu_seconds();
     let totals = run_each(base, seeds, |seed| run(generate(seed), false), FAILURES_MAX);
     totals.report(cpu_seconds() - before);
-    print_failures(&totals);
     if let Some((seed, _)) = totals.failures.first() {
         panic!("for the timeline: SHIMAI_COPIES_SEED={seed} cargo test --release --test sim {test} -- --nocapture");
     }
@@ -307,6 +298,9 @@ fn invariants_hold_with_any_mix_of_copies() {
         (TAKEOVERS, 10),
         (RESYNCED_DISKS, 10),
         (CONVERSIONS, 2),
+        (HEALED, 20),
+        (REFUSED, 5),
+        (TABLES, 300),
         ("requests answered", 10_000),
         ("nodes fenced", 20),
         ("evictions on a Primary", 200),
@@ -317,13 +311,13 @@ fn invariants_hold_with_any_mix_of_copies() {
         ("images kept during a resync", 50),
         ("discarded copies saved", 2),
     ];
-    run_seeds("any_mix_of_copies", Profile::mixed, &coverage);
+    run_seeds("any_mix_of_copies", Profile::mixed_or_rounds, &coverage);
 }
 
 #[test]
 fn multi_copy_simulation_is_deterministic() {
     for seed in 1..=SEEDS.div_ceil(10) {
-        let [first, second] = [0, 1].map(|_| run(Profile::mixed(seed), false));
+        let [first, second] = [0, 1].map(|_| run(Profile::mixed_or_rounds(seed).with_drawn_checksums(), false));
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");
     }
 }

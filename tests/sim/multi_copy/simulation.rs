@@ -26,6 +26,7 @@ use super::profile::{Profile, Step};
 use super::replica::{Replica, ReplicaInput};
 use super::restarts::Wait;
 use super::two_node::{QuorumBlock, TwoNodeOperation};
+use crate::checksums::watch::Watch;
 use crate::clock::Clock;
 use crate::cluster::raft::Store;
 use crate::profile::SECOND;
@@ -35,7 +36,7 @@ use crate::simulation::Failure;
 /// An index into `NAMES`.
 pub(super) type HostId = usize;
 
-pub(super) const NAMES: [&str; 6] = ["alice", "bob", "carol", "dave", "erin", "frank"];
+pub(super) const NAMES: [&str; 6] = crate::profile::HOST_NAMES;
 pub(super) const RESOURCE: &str = "data";
 /// More events in one run indicate a livelock.
 const EVENTS_MAX: u64 = 1_000_000;
@@ -134,6 +135,7 @@ pub(super) struct Simulation {
     pub(super) control_cut_until: [[u64; NAMES.len()]; NAMES.len()],
     pub(super) clients: Clients,
     pub(super) ledger: Ledger,
+    pub(super) watch: Watch,
     pub(super) faults: Faults,
     pub(super) operator: Operator,
     pub(super) failure: Option<Failure>,
@@ -179,6 +181,7 @@ impl Simulation {
             control_cut_until: Default::default(),
             clients: Clients::default(),
             ledger: Ledger::new(&profile),
+            watch: Watch::new(profile.checksums, profile.volumes),
             faults: Faults::default(),
             operator,
             failure: None,

@@ -2,6 +2,7 @@
 
 mod aborted_resync;
 mod congestion;
+pub(crate) mod damaged_metadata;
 mod failover;
 mod field_reports;
 mod handshake;

@@ -1,0 +1,289 @@
+//! Random sequences of requests and faults, each within the conditions of one invariant.
+//!
+//! A *round* begins and ends with healthy copies, and no other fault happens during it, so it can tolerate very little.
+
+use shimai::model::units::BLOCK_BYTES;
+
+use super::damage::{LostWrite, span_of_block};
+use super::driver::{Checked, Copies, Driver};
+use super::watch::{Access, Tolerance, WATCHED};
+use crate::contents::{BLOCK, SECTOR};
+use crate::profile::MILLISECOND;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Round {
+    /// Nodes crash during writes, also while a copy is stale. Nothing is damaged.
+    Crashes,
+    /// One fault of the data, the table or the map, while all copies are connected.
+    OneFault,
+    /// One such fault or two of the data, while copies are disconnected and resynced.
+    Separated,
+    /// A block rots and is then marked, but not changed, so a stale copy still has its data.
+    RotBeforeResync,
+    /// A block at rest rots, and all nodes lose power.
+    RotAtRest,
+    /// A block rots where no copy can heal it, and nodes crash while it is read and written.
+    RotAndCrashes,
+    /// A block and its checksum rot on a disconnected Primary.
+    RotWithoutChecksum,
+    /// A write of the table is lost, and nodes crash.
+    LostEntryAndCrashes,
+}
+
+const ROUNDS: [Round; 10] = [
+    Round::Crashes,
+    Round::OneFault,
+    Round::OneFault,
+    Round::Separated,
+    Round::Separated,
+    Round::RotBeforeResync,
+    Round::RotAtRest,
+    Round::RotAndCrashes,
+    Round::RotWithoutChecksum,
+    Round::LostEntryAndCrashes,
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Data,
+    Table,
+    Map,
+}
+
+const PLACES: [Place; 6] = [Place::Data, Place::Data, Place::Data, Place::Table, Place::Table, Place::Map];
+
+/// The number of times that the driver acts during the faults of an ordinary profile.
+const STEPS: u64 = 16;
+
+impl<S: Copies> Driver<'_, S> {
+    pub(super) fn run_round(&mut self, kind: Option<Round>) -> Checked {
+        let round = kind.unwrap_or(*self.rng.pick(&ROUNDS));
+        self.recover()?;
+        self.focus = self.any_block();
+        self.sim.add_note(|| format!("DRIVER round {round:?} on block {}", self.focus));
+        let (invariant, tolerance, run): (_, _, fn(&mut Self) -> Checked) = match round {
+            Round::Crashes => ("CS1", Tolerance::Nothing, Self::crashes),
+            Round::OneFault => ("CS2", Tolerance::Alarms, Self::one_fault),
+            Round::Separated => ("CS2", Tolerance::ReadErrors, Self::separated),
+            Round::RotBeforeResync => ("CS2", Tolerance::Alarms, Self::rot_before_resync),
+            Round::RotAtRest => ("CS3", Tolerance::Alarms, Self::rot_at_rest),
+            Round::RotAndCrashes => ("CS4", Tolerance::UnverifiedRot, Self::rot_and_crashes),
+            Round::RotWithoutChecksum => ("CS4", Tolerance::UnverifiedRot, Self::rot_without_checksum),
+            Round::LostEntryAndCrashes => ("CS4", Tolerance::ReadErrors, Self::lost_entry_and_crashes),
+        };
+        self.sim.watch().begin_round(invariant, tolerance);
+        self.primary()?;
+        let outcome =
+            self.send_some(3).and_then(|()| run(self)).and_then(|()| self.settle());
+        outcome.map_err(|mut failure| {
+            failure.what = format!("{round:?}: {}", failure.what);
+            failure
+        })
+    }
+
+    fn crashes(&mut self) -> Checked {
+        for _ in 0..self.rng.within(1, 3) {
+            self.separate_some(300)?;
+            self.send_some(4)?;
+            self.crash_some();
+            self.read_all()?;
+        }
+        Ok(())
+    }
+
+    fn one_fault(&mut self) -> Checked {
+        let place = *self.rng.pick(&PLACES);
+        self.damage(place);
+        self.send_some(10)
+    }
+
+    fn separated(&mut self) -> Checked {
+        let place = *self.rng.pick(&PLACES);
+        self.separate_some(800)?;
+        self.send_some(3)?;
+        self.primary()?;
+        for _ in 0..if place == Place::Data { self.rng.within(1, 2) } else { 1 } {
+            self.damage(place);
+            self.send_some(3)?;
+        }
+        if self.rng.chance(300) {
+            self.recover()?;
+            let others = self.secondaries()?;
+            self.sim.detach(*self.rng.pick(&others));
+            self.send_some(3)?;
+        }
+        Ok(())
+    }
+
+    fn rot_before_resync(&mut self) -> Checked {
+        self.complete(Access::Trim, span_of_block(self.focus))?;
+        self.separate_some(1000)?;
+        self.complete(Access::Trim, span_of_block(self.focus))?;
+        let host = self.primary()?;
+        self.rot(host, Place::Data);
+        Ok(())
+    }
+
+    fn rot_at_rest(&mut self) -> Checked {
+        self.bring_to_rest()?;
+        let neighbour = if WATCHED.contains(&(self.focus ^ 1)) { self.focus ^ 1 } else { self.focus ^ 2 };
+        self.complete(Access::Write { fua: false }, span_of_block(neighbour))?;
+        let host = self.any_host();
+        self.rot(host, Place::Data);
+        self.crash(1000, true);
+        self.recover()?;
+        self.read_all()
+    }
+
+    fn rot_and_crashes(&mut self) -> Checked {
+        let span = span_of_block(self.focus);
+        self.complete(Access::Flush, span)?;
+        self.sim.copy_hosts().into_iter().for_each(|host| self.rot(host, Place::Data));
+        self.separate_some(300)?;
+        if self.rng.chance(800) {
+            self.complete(Access::Read, span)?;
+        }
+        match self.rng.below(4) {
+            0 => {
+                self.complete(Access::Write { fua: true }, span)?;
+                self.sim.watch().tolerance = Tolerance::Alarms;
+            }
+            1 => {
+                self.send(Access::Write { fua: false }, span);
+                self.pause()?;
+            }
+            _ => self.send_some(2)?,
+        }
+        self.crash_some();
+        self.read_all()
+    }
+
+    fn rot_without_checksum(&mut self) -> Checked {
+        self.bring_to_rest()?;
+        self.separate_some(1000)?;
+        let host = self.primary()?;
+        self.rot(host, Place::Data);
+        self.rot(host, Place::Table);
+        self.read_all()
+    }
+
+    fn lost_entry_and_crashes(&mut self) -> Checked {
+        self.crashes()?;
+        let host = self.any_host();
+        self.lose_write(host, Place::Table, false);
+        self.send_some(6)?;
+        self.crash_some();
+        self.read_all()
+    }
+
+    /// Lets blocks rot, and uses them, while the simulator injects the faults of its profile.
+    pub(super) fn rot_during_faults(&mut self, horizon: u64) -> Checked {
+        self.sim.watch().begin_round("CS4", Tolerance::OldData);
+        for _ in 0..STEPS {
+            self.sim.run_for(horizon / STEPS)?;
+            if self.rng.chance(400) {
+                self.focus = self.any_block();
+                let host = self.any_host();
+                self.rot(host, Place::Data);
+            }
+            self.send_any();
+        }
+        Ok(())
+    }
+
+    /// Turns the checksums of running copies off and on, while the simulator injects the faults of its profile.
+    pub(super) fn switch_during_faults(&mut self, horizon: u64) -> Checked {
+        for _ in 0..STEPS {
+            self.sim.run_for(horizon / STEPS)?;
+            let (host, options) = (self.any_host(), self.checksums.options(self.rng.chance(850)));
+            if self.sim.resource(host).is_some() && !self.sim.watch().older_hosts.contains(&host) {
+                self.sim.add_note(|| format!("DRIVER checksums of host {host}: {}", options.is_enabled));
+                self.sim.with_resource(host, |resource, now, actions| {
+                    resource.set_checksum_options(now, 0, options, actions)
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The faults.
+impl<S: Copies> Driver<'_, S> {
+    /// A host with a copy, and more often than not the Primary.
+    fn any_host(&mut self) -> usize {
+        let hosts = self.sim.copy_hosts();
+        let primary = self.sim.serving_host().filter(|host| hosts.contains(host) && self.rng.coin());
+        primary.unwrap_or_else(|| *self.rng.pick(&hosts))
+    }
+
+    fn secondaries(&mut self) -> Checked<Vec<usize>> {
+        let primary = self.primary()?;
+        Ok(self.sim.copy_hosts().into_iter().filter(|host| *host != primary).collect())
+    }
+
+    fn bring_to_rest(&mut self) -> Checked {
+        self.complete(Access::Flush, (0, 0))?;
+        self.sim.copy_hosts().into_iter().try_for_each(|host| self.close_regions(host))
+    }
+
+    fn separate_some(&mut self, per_mille: u64) -> Checked {
+        for host in self.secondaries()? {
+            if self.rng.chance(per_mille) {
+                self.sim.add_note(|| format!("DRIVER separates host {host}"));
+                self.sim.separate(host);
+            }
+        }
+        Ok(())
+    }
+
+    fn crash_some(&mut self) {
+        let is_power_lost = self.rng.chance(800);
+        self.crash(600, is_power_lost);
+    }
+
+    /// Restarts the Primary, and each other copy with this probability.
+    fn crash(&mut self, per_mille: u64, is_power_lost: bool) {
+        let primary = self.sim.serving_host();
+        let mut hosts = self.sim.copy_hosts();
+        hosts.retain(|host| Some(*host) != primary && self.rng.chance(per_mille));
+        self.sim.watch().on_primary_lost();
+        for host in hosts.into_iter().chain(primary) {
+            self.sim.restart(host, is_power_lost, self.rng.spread(MILLISECOND, 500 * MILLISECOND));
+        }
+    }
+
+    fn damage(&mut self, place: Place) {
+        let host = self.any_host();
+        match self.rng.below(3) {
+            0 => self.rot(host, place),
+            kind => self.lose_write(host, place, kind == 1),
+        }
+    }
+
+    /// A sector that has data of the focus, its checksum, or the record of its region.
+    fn sector(&mut self, host: usize, place: Place) -> Option<u64> {
+        Some(match place {
+            Place::Data => self.focus * BLOCK + self.rng.below(BLOCK),
+            Place::Table => self.anchor(host)?.table_bytes().start / SECTOR + self.focus / self.checksums.sector_blocks,
+            Place::Map => self.anchor(host)?.map_bytes().start / SECTOR,
+        })
+    }
+
+    fn rot(&mut self, host: usize, place: Place) {
+        let Some(sector) = self.sector(host, place) else { return };
+        self.sim.add_note(|| format!("DRIVER sector {sector} ({place:?}) of host {host} rots"));
+        let bytes = self.sim.data_disk(host).rot(sector, &mut self.rng);
+        self.sim.watch().on_rot(host, sector / BLOCK, bytes);
+    }
+
+    fn lose_write(&mut self, host: usize, place: Place, is_misdirected: bool) {
+        let (Some(sector), Some(anchor)) = (self.sector(host, place), self.anchor(host)) else { return };
+        let other = match place {
+            Place::Data => self.any_block(),
+            Place::Table | Place::Map => self.rng.within(anchor.offset, anchor.table_bytes().end - 1) / BLOCK_BYTES,
+        };
+        let fault = LostWrite { block: sector / BLOCK, lands_in: is_misdirected.then_some(other) };
+        self.sim.add_note(|| format!("DRIVER {fault:?} ({place:?}) on host {host}"));
+        self.sim.data_disk(host).lost_write = Some(fault);
+    }
+}

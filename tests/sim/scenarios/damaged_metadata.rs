@@ -1,0 +1,46 @@
+//! The superblock or the bitmap of a detached disk rots.
+
+use bytes::Bytes;
+use shimai::model::state::DiskState;
+use shimai::replica::event::Command;
+
+use super::Scenario;
+use crate::contents::SECTOR;
+use crate::profile::Profile;
+use crate::runner::{Outcome, catch_panic};
+
+/// Detaches the only disk that has block 1. Its generation then changes, or with every other pair of seeds it loses that block's bit.
+pub(crate) fn run(seed: u64, _verbose: bool) -> Outcome {
+    let mut scenario = Scenario::with_outdated_peer(Profile::plain(seed, 1), &[8]);
+    let panic = catch_panic(|| {
+        scenario.sim.demote(0);
+        scenario.until_commands_done();
+        let generation = scenario.facts(0).current;
+        scenario.command(0, Command::Detach { volume: 0, force: false });
+        scenario.until_disk(0, DiskState::Diskless);
+
+        let (layout, hits_bitmap) = (scenario.sim.layouts[0], seed & 2 != 0);
+        let (offset, at) = if hits_bitmap { (layout.bitmap, 0) } else { (layout.superblock, 8) };
+        let disk = &mut scenario.sim.nodes[0].disks[0];
+        let mut bytes = disk.view.read(offset / SECTOR, 1).to_vec();
+        bytes[at] ^= 2;
+        disk.prepare(offset, &Bytes::from(bytes));
+        scenario.sim.watch.has_damaged_bitmap = hits_bitmap;
+        scenario.sim.invariants.full_sync_was_due[0] = hits_bitmap;
+
+        scenario.sim.attach(0, 0);
+        scenario.until_commands_done();
+        assert_eq!(scenario.facts(0).current, generation);
+        scenario.start(1);
+        scenario.until_in_sync();
+    });
+    Outcome::of(scenario.sim, panic)
+}
+
+#[test]
+fn rot_in_the_superblock_or_bitmap_loses_no_write() {
+    for seed in 0..4 {
+        let failure = run(seed, false).failure;
+        assert!(failure.is_none(), "seed {seed}: {failure:?}");
+    }
+}
