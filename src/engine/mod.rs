@@ -61,7 +61,7 @@ pub use nbd::access::{AllowedClient, AllowedClientError, NbdTls};
 pub(crate) use nbd::export_connections::{AccessList, ClientAccess};
 pub(crate) use nbd::registry::{ClientChange, ClientIdentity, ClientRegistry, ExportRules};
 pub use nbd::server::{errno, request_kind};
-pub(crate) use nbd::snapshot_reader::SnapshotExport;
+pub(crate) use nbd::snapshot_reader::{SnapshotExport, SnapshotHealer};
 pub(crate) use resource::{ChecksumSpec, CopyRequest, MultiCopySpec, PeerSpec};
 pub(crate) use resource::{Observation, ObservedVolume, ObserverCallback, SnapshotRequest, StoreNote};
 pub(crate) use resource::{Predecessor, ReplaceRefusal, ResumeFile, ResumeRequest, ResumeSpec};

@@ -14,8 +14,10 @@
 
 mod check_resize;
 mod device;
+mod image;
 mod import;
 mod initial;
+mod new_table;
 mod old_end;
 #[cfg(test)]
 mod tests;
@@ -34,8 +36,10 @@ use crate::model::units::BLOCK_BYTES;
 
 pub use self::check_resize::check_resize;
 pub use self::device::Obstacle;
+pub(crate) use self::image::DiskImage;
 pub(crate) use self::import::{FoundMetadata, read_found_metadata, reset_for_import};
 pub(crate) use self::initial::{INITIAL_STRIPING, create_initial_md, read_stopped_disk};
+pub(crate) use self::new_table::{NewTable, erase_stale_anchor};
 pub(crate) use self::old_end::find_old_end;
 
 // The names that release 0.1.0 used.

@@ -3,20 +3,17 @@
 //! A thread reads it, so a slow or failing snapshot never delays the volume. The thread exists only while the snapshot
 //! has clients, because an open logical volume cannot be removed.
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
-use std::sync::mpsc;
+use std::path::PathBuf;
+use std::sync::{Arc, mpsc};
+use std::{fmt, io};
 
-use crate::io::descriptor::Descriptor;
-use crate::io::holes;
+use crate::engine::offline::DiskImage;
 use crate::model::ids::RequestId;
 use crate::nbd::session::CommandKind;
 use crate::nbd::{Context, NbdErrno, Reply};
 
 /// A snapshot of the resource's first volume, exported as `RESOURCE@NAME`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct SnapshotExport {
     /// Distinguishes it from an earlier snapshot with the same name.
     pub(crate) id: u64,
@@ -24,6 +21,25 @@ pub(crate) struct SnapshotExport {
     pub(crate) path: PathBuf,
     /// The size of the export. The disk may continue with metadata.
     pub(crate) bytes: u64,
+    pub(crate) healer: SnapshotHealer,
+}
+
+/// Rewrites these damaged blocks of a snapshot from other nodes, as far as it can. It blocks.
+#[derive(Clone)]
+pub(crate) struct SnapshotHealer(pub(crate) Arc<Heal>);
+
+type Heal = dyn Fn(&[u64]) + Send + Sync;
+
+impl fmt::Debug for SnapshotHealer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SnapshotHealer")
+    }
+}
+
+impl PartialEq for SnapshotExport {
+    fn eq(&self, other: &Self) -> bool {
+        (self.id, &self.name, &self.path, self.bytes) == (other.id, &other.name, &other.path, other.bytes)
+    }
 }
 
 /// The thread of one snapshot. After a drop it replies to the commands that it has, and exits.
@@ -31,15 +47,15 @@ pub(in crate::engine) struct SnapshotReader(mpsc::Sender<(RequestId, CommandKind
 
 impl SnapshotReader {
     pub(in crate::engine) fn start(
-        path: PathBuf,
+        export: SnapshotExport,
         reply: impl Fn(RequestId, Reply) + Send + 'static,
     ) -> io::Result<Self> {
         let (commands, queue) = mpsc::channel();
         std::thread::Builder::new().name("snapshot".into()).spawn(move || {
-            let mut opened = None;
+            let (mut opened, path) = (None, &export.path);
             for (id, command) in queue {
                 let failure = |error| Reply::Error(NbdErrno::EIO, format!("cannot read {}: {error}", path.display()));
-                reply(id, execute(&path, &mut opened, command).unwrap_or_else(failure));
+                reply(id, execute(&export, &mut opened, command).unwrap_or_else(failure));
             }
         })?;
         Ok(Self(commands))
@@ -50,21 +66,26 @@ impl SnapshotReader {
     }
 }
 
-fn execute(path: &Path, opened: &mut Option<File>, command: CommandKind) -> io::Result<Reply> {
-    let file = match opened {
-        Some(file) => file,
-        None => opened.insert(File::open(path)?),
+fn execute(export: &SnapshotExport, opened: &mut Option<DiskImage>, command: CommandKind) -> io::Result<Reply> {
+    let image = match opened {
+        Some(image) => image,
+        None => opened.insert(DiskImage::open(&export.path, export.bytes)?),
     };
     match command {
         CommandKind::Read { offset, bytes } => {
-            let mut data = vec![0; bytes as usize];
-            file.read_exact_at(&mut data, offset)?;
-            Ok(Reply::Data(vec![data.into()]))
+            let range = offset..offset + u64::from(bytes);
+            let mut read = image.read(range.clone())?;
+            if let Err(damaged) = &read {
+                export.healer.0(&damaged.iter().map(|it| it.block).collect::<Vec<_>>());
+                read = image.read(range)?;
+            }
+            read.map(|data| Reply::Data(vec![data.into()])).map_err(|damaged| {
+                let offset = damaged[0].offset();
+                io::Error::other(format!("the block at byte {offset} is damaged, and no online node has it intact"))
+            })
         }
         CommandKind::BlockStatus(query) => {
-            // Without knowledge of holes everything is data, which is always valid.
-            let descriptor = Descriptor::from(file.try_clone()?);
-            let found = holes::find(&descriptor, query.range.clone(), query.extents_max).unwrap_or_default();
+            let found = image.holes(query.range.clone(), query.extents_max)?;
             Ok(Reply::Status(vec![query.answer(Context::Allocation, found.into_iter())]))
         }
         // The export is read-only, so the remaining commands are no-ops.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{MetadataLocation, OfflineError, layout_on};
+use crate::checksums::Anchor;
 use crate::engine::disk::backing::slot_claim;
 use crate::io::block_file::{BlockFile, Mode};
 use crate::io::buffer::{AlignedBuffer, BufferPool};
@@ -20,6 +21,7 @@ use crate::metadata::disk_record::DiskRecord;
 use crate::metadata::label::Label;
 use crate::metadata::layout::{Format, Layout, Placement, Striping, superblock_offset};
 use crate::metadata::probe::{Contents, Extent, Finding, HEAD_BYTES, UNRECOGNISED, owner, probe};
+use crate::metadata::scrub_record::ScrubRecord;
 use crate::metadata::superblock::{MAGIC, Superblock, SuperblockCopy, SuperblockError, UnverifiedSuperblock};
 use crate::model::units::SECTOR_BYTES;
 
@@ -102,6 +104,10 @@ pub(super) struct MetadataDevice {
     record: RefCell<Option<DiskRecord>>,
     /// The copy in that superblock, which is renewed in a changed one.
     copy: RefCell<Option<SuperblockCopy>>,
+    /// The anchor of the checksum table in that superblock. It stays valid, because no command here writes data.
+    anchor: RefCell<Option<Anchor>>,
+    /// The scrub's record in that superblock.
+    scrub: RefCell<Option<ScrubRecord>>,
 }
 
 impl MetadataDevice {
@@ -118,6 +124,8 @@ impl MetadataDevice {
             label: RefCell::default(),
             record: RefCell::default(),
             copy: RefCell::default(),
+            anchor: RefCell::default(),
+            scrub: RefCell::default(),
         })
     }
 
@@ -207,6 +215,8 @@ impl MetadataDevice {
         if UnverifiedSuperblock::is_metadata(&block) {
             self.label.replace(Label::decode(&block));
             self.copy.replace(SuperblockCopy::decode(&block));
+            self.anchor.replace(Anchor::decode(&block));
+            self.scrub.replace(ScrubRecord::decode(&block));
             self.record.replace(DiskRecord::decode(&block));
         }
         Ok(block)
@@ -380,6 +390,8 @@ impl MetadataDevice {
         self.label.take();
         self.record.take();
         self.copy.take();
+        self.anchor.take();
+        self.scrub.take();
         self.remove_superblock(layout).await?;
         bulk::zero_range(&self.file, layout.bitmap..layout.bitmap + layout.bitmap_bytes).await?;
         let bytes = layout.bitmap_words_bytes_for(superblock.effective_size_sectors);
@@ -455,6 +467,12 @@ impl MetadataDevice {
         }
         if let Some(record) = &*self.record.borrow() {
             record.encode_into(&mut block);
+        }
+        if let Some(anchor) = &*self.anchor.borrow() {
+            anchor.encode_into(&mut block);
+        }
+        if let Some(scrub) = &*self.scrub.borrow() {
+            scrub.encode_into(&mut block);
         }
         self.write_block(layout.superblock, block).await
     }

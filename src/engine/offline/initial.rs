@@ -12,7 +12,7 @@ use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES};
 /// With a power of two, the records stay in ring order when their number wraps.
 pub(crate) const INITIAL_STRIPING: Striping = Striping { stripes: 1, stripe_blocks: 128 };
 
-/// Writes internal v09 metadata with `slots` bitmap slots behind `size` bytes of data. It blocks.
+/// Writes internal v09 metadata with `slots` bitmap slots behind `size` bytes of data, and returns its offset. It blocks.
 ///
 /// Unlike `create-md`, it overwrites whatever is in the metadata area, such as the metadata and the label that a
 /// snapshot brought along. With a `generation`, the disk is UpToDate with that current UUID and an empty bitmap, so two
@@ -22,7 +22,7 @@ pub(crate) fn create_initial_md(
     size: u64,
     generation: Option<u64>,
     slots: u32,
-) -> Result<(), OfflineError> {
+) -> Result<u64, OfflineError> {
     let location = MetadataLocation { path: path.to_owned(), placement: Placement::Internal };
     with_device(&location, false, async |device| {
         let layout = device.layout(Format::V09, slots, INITIAL_STRIPING, BLOCK_BYTES as u32)?;
@@ -39,7 +39,7 @@ pub(crate) fn create_initial_md(
             superblock.flags.insert(DeviceFlags::CONSISTENT);
             superblock.flags.insert(DeviceFlags::WAS_UP_TO_DATE);
         }
-        device.write_all(&layout, &superblock, &[]).await
+        device.write_all(&layout, &superblock, &[]).await.map(|()| usable_bytes)
     })
 }
 

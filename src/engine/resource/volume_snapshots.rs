@@ -284,7 +284,7 @@ impl ResourceLoop {
                 let mailbox = self.mailbox.clone();
                 let reply =
                     move |id, reply| mailbox.send_blocking(Control::Snapshot(SnapshotMessage::Replied(id, reply)));
-                let started = SnapshotReader::start(export.path.clone(), reply);
+                let started = SnapshotReader::start(export.clone(), reply);
                 entry.insert(started.map_err(|error| ReadError::Thread { error })?)
             }
         };
