@@ -60,6 +60,21 @@ groups:
         labels: { severity: info }
         annotations:
           summary: "{{ $labels.instance }} has taken over {{ $labels.name }}: shimai timeline -1 --causes"
+      - alert: ShimaiBadBlocks
+        expr: shimai_blocks_bad > 0 or shimai_snapshot_blocks_bad > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.name }} on {{ $labels.instance }} has damaged blocks that no copy can heal: shimai why {{ $labels.name }}"
+      - alert: ShimaiBlocksHealed
+        # The series of a snapshot begins with its first damaged block, which `increase` would miss.
+        expr: >-
+          increase(shimai_blocks_healed_total[1d]) > 0
+          or (shimai_snapshot_blocks_healed_total > 0
+          unless shimai_snapshot_blocks_healed_total == shimai_snapshot_blocks_healed_total offset 1d)
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.name }} on {{ $labels.instance }} has returned damaged blocks, and may be failing: shimai timeline"
       - alert: ShimaiResyncStuck
         expr: changes(shimai_resync_left_bytes[5m]) == 0 and shimai_resync_paused == 0
         for: 5m

@@ -76,6 +76,22 @@ pub const FAMILIES: &[(&str, &str)] = &[
     ("shimai_resync_left_bytes", "Bytes left in the running resync or verify; absent if none is running."),
     ("shimai_resync_done_ratio", "Progress of the resync or verify, from 0 to 1."),
     ("shimai_resync_paused", "Whether the resync is paused."),
+    (
+        "shimai_blocks_healed_total",
+        "Damaged blocks that were rewritten from another copy; absent without checksums, like the next four.",
+    ),
+    ("shimai_blocks_bad", "Damaged blocks that no copy could heal."),
+    (
+        "shimai_blocks_unverified_total",
+        "Blocks that were served although no checksum and no other copy confirmed them.",
+    ),
+    ("shimai_scrub_last_timestamp_seconds", "Time of the last complete scrub; 0 if there was none."),
+    ("shimai_scrub_done_ratio", "Progress of the scrub, from 0 to 1; absent if none is running."),
+    (
+        "shimai_snapshot_blocks_healed_total",
+        "Damaged blocks of a snapshot that were healed; absent while it has had none, like the next.",
+    ),
+    ("shimai_snapshot_blocks_bad", "Damaged blocks of a snapshot that no node could heal."),
     ("shimai_verify_differences_bytes", "Bytes that a verify found to differ and that are not repaired."),
     ("shimai_verify_last_timestamp_seconds", "Time of the last complete verify; 0 if there was none."),
     (
@@ -226,6 +242,7 @@ fn add_node_samples(samples: &mut Samples<'_>, view: &NodeView) {
     }
     report.cluster.iter().for_each(|cluster| add_cluster_samples(samples, report, cluster));
     add_storage_samples(samples, &view.storage);
+    add_checksum_samples(samples, view);
     view.copies.iter().for_each(|(name, status)| add_copy_samples(samples, name, status));
     for CertificateExpiry { interface, file, at } in &view.certificates {
         samples.put(
@@ -233,6 +250,28 @@ fn add_node_samples(samples: &mut Samples<'_>, view: &NodeView) {
             &[("interface", *interface), ("file", file.as_str())],
             *at,
         );
+    }
+}
+
+fn add_checksum_samples(samples: &mut Samples<'_>, view: &NodeView) {
+    for (name, status) in view.checksums.iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it))) {
+        let number = status.volume.to_string();
+        let labels = [("name", name.as_str()), ("volume", &number)];
+        let rows = [
+            ("shimai_blocks_healed_total", status.healed_blocks),
+            ("shimai_blocks_bad", status.bad_blocks),
+            ("shimai_blocks_unverified_total", status.unverified_blocks),
+            ("shimai_scrub_last_timestamp_seconds", status.scrubbed_at_s.unwrap_or(0)),
+        ];
+        samples.all(&labels, &rows);
+        if let Some(percent) = status.scrub_percent {
+            samples.fraction("shimai_scrub_done_ratio", &labels, f64::from(percent) / 100.0);
+        }
+    }
+    for damage in &view.damaged_snapshots {
+        let labels = [("name", damage.volume.as_str()), ("snapshot", &damage.snapshot)];
+        samples.put("shimai_snapshot_blocks_healed_total", &labels, damage.healed_blocks);
+        samples.put("shimai_snapshot_blocks_bad", &labels, damage.bad_blocks);
     }
 }
 

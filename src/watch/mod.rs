@@ -8,6 +8,7 @@
 
 pub(crate) mod activity;
 pub mod check;
+pub(crate) mod checksums;
 pub(crate) mod copies;
 pub mod metrics;
 pub mod runbook;

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::checksums::SnapshotDamage;
 use super::metrics::CertificateExpiry;
 use super::{Report, Warning};
 use crate::api::view::StorageView;
 use crate::cluster::report::health::{self, Cause, HealthWarning};
 use crate::control::causes::Causes;
+use crate::control::checksums::ChecksumStatus;
 use crate::control::copies::CopyStatus;
 use crate::control::status::ResourceStatus;
 
@@ -31,6 +33,11 @@ pub(crate) struct NodeView {
     /// The copies of each multi-copy resource.
     #[serde(skip)]
     pub(crate) copies: BTreeMap<String, CopyStatus>,
+    /// The status of each volume that has checksums, by resource.
+    #[serde(skip)]
+    pub(crate) checksums: BTreeMap<String, Vec<ChecksumStatus>>,
+    #[serde(skip)]
+    pub(crate) damaged_snapshots: Vec<SnapshotDamage>,
     /// The volumes of the cluster, and this node's pools.
     #[serde(skip)]
     pub(crate) storage: StorageView,

@@ -139,7 +139,8 @@ impl Cache {
 
         for (mut reply, running) in requests {
             match timeout_at(deadline, &mut reply).await {
-                Ok(Ok(Inspection { status, vitals, causes, copies })) => {
+                Ok(Ok(Inspection { status, vitals, causes, copies, checksums })) => {
+                    view.checksums.insert(status.name.clone(), checksums);
                     view.copies.extend(copies.map(|copies| (status.name.clone(), copies)));
                     view.replicas.insert(status.name.clone(), causes);
                     report.resources.push(ResourceReport { status, vitals });

@@ -18,6 +18,11 @@ tests:
       - { series: 'drbd_resource_role{name="three",drbd_resource_role="Primary"}', values: 1+0x20 }
       - { series: 'shimai_copies_quorum{name="three"}', values: 1+0x20 }
       - { series: 'shimai_copies_quorum{name="few"}', values: 1 0+0x20 }
+      - { series: 'shimai_blocks_bad{name="rotten"}', values: 0 1+0x20 }
+      - { series: 'shimai_blocks_bad{name="healed"}', values: 0 1 0+0x20 }
+      - { series: 'shimai_blocks_healed_total{name="healed"}', values: 0 0 1+0x20 }
+      - { series: 'shimai_blocks_healed_total{name="rotten"}', values: 0+0x20 }
+      - { series: 'shimai_snapshot_blocks_healed_total{name="healed",snapshot="one"}', values: _ 1+0x20 }
       # Time begins at 0 here, so these drills are 104 and 92 days ago.
       - { series: 'shimai_drill_last_timestamp_seconds{cluster_name="idle"}', values: -9000000+0x20 }
       - { series: 'shimai_drill_last_timestamp_seconds{cluster_name="keen",instance="a"}', values: -9000000+0x20 }
@@ -33,6 +38,9 @@ tests:
           - { labels: '{alertname="ShimaiResyncStuck",name="stuck"}', value: 1 }
           - { labels: '{alertname="ShimaiCopiesDiffer",name="differs"}', value: 1 }
           - { labels: '{alertname="ShimaiCopiesDiffer",name="three",copy="c"}', value: 1 }
+          - { labels: '{alertname="ShimaiBadBlocks",name="rotten"}', value: 1 }
+          - { labels: '{alertname="ShimaiBlocksHealed",name="healed"}', value: 1 }
+          - { labels: '{alertname="ShimaiBlocksHealed",name="healed",snapshot="one"}', value: 1 }
           - { labels: '{alertname="ShimaiCopyLag",name="three",copy="far"}', value: 1 }
           - { labels: '{alertname="ShimaiCopyOutOfSync",name="three",copy="far"}', value: 1 }
           - { labels: '{alertname="ShimaiBelowMinimum",name="few"}', value: 1 }

@@ -9,7 +9,7 @@ use crate::daemon::monitoring::node::Node;
 use crate::daemon::monitoring::storage_status;
 use crate::daemon::storage::{export_port, restores, snapshots, volumes};
 use crate::io::clock;
-use crate::watch::storage_text;
+use crate::watch::{checksums, storage_text};
 
 /// The time without any completed request after which a volume counts as not serving.
 const STALL_LIMIT: Duration = Duration::from_secs(5);
@@ -17,13 +17,17 @@ const STALL_LIMIT: Duration = Duration::from_secs(5);
 const POOL_TIMEOUT: Duration = Duration::from_millis(500);
 const POOL_WAIT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Finds stalled requests, failing steps, certificate problems and, with `includes_pools`, full pools.
+/// Finds stalled requests, damaged blocks, failing steps, certificate problems and, with `includes_pools`, full pools.
 pub(in crate::daemon) async fn warnings(node: &Node, includes_pools: bool) -> Vec<HealthWarning> {
     let mut found: Vec<HealthWarning> = node.names().iter().filter_map(|name| stall(node, name)).collect();
+    found.extend(node.storage_reports.checksum_warnings(node.name()));
     found.extend(node.certificates.expiries.warnings(node.name(), clock::time_of_day().as_secs()));
     found.extend(node.names().iter().filter_map(|name| restores::marker::warning(node, name)));
     found.extend(export_port::warning(node));
     let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return found };
+    found.extend(
+        snapshots::damaged_snapshots(node, &state).iter().filter_map(|it| checksums::snapshot_warning(node.name(), it)),
+    );
     for name in state.catalog().volumes.keys() {
         let problem = volumes::problem(node, name).or_else(|| snapshots::transfer_problem(node, name));
         found.extend(problem.map(|problem| storage_text::failing_step(name, node.name(), &problem).into_finding()));

@@ -137,7 +137,10 @@ pub(in crate::daemon) async fn report(node: &Arc<Node>) -> NodeView {
 
 /// The whole view, for the metrics: with the storage and the certificates too.
 pub(in crate::daemon) async fn whole_view(node: &Arc<Node>) -> NodeView {
-    let view = report(node).await;
+    let mut view = report(node).await;
+    if let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) {
+        view.damaged_snapshots = crate::daemon::storage::snapshots::damaged_snapshots(node, &state);
+    }
     NodeView { storage: storage_status::local_view(node).await, certificates: node.certificates.expiries.all(), ..view }
 }
 

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::checksums::ChecksumTracker;
 use crate::cluster::report::timeline::StorageKind as Kind;
 use crate::cluster::status::Timestamp;
 use crate::cluster::storage::{StorageCondition, StorageEvent, StorageProblem};
 use crate::control::causes::{Causes, DisconnectCause};
+use crate::control::checksums::ChecksumStatus;
 use crate::control::copies::VerifyStatus;
 use crate::control::split_brain::size;
 use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
@@ -42,6 +44,7 @@ struct TrackedVolume {
     marked_kib: u64,
     /// Whether a verify of all copies is running.
     is_comparing: bool,
+    checksums: ChecksumTracker,
 }
 
 /// A running resync or verify.
@@ -104,6 +107,9 @@ impl Tracker {
             let (tracked, link) = (self.volumes.entry(volume.number).or_default(), link_of(status, volume));
             tracked.observe_disk(&subject, volume, observed, link, &mut changes);
             tracked.observe_size(&subject, volume, &mut changes);
+            for (kind, detail) in tracked.checksums.observe(observed.checksums.as_ref(), at) {
+                changes.add(kind, &subject, &detail);
+            }
             tracked.observe_comparison(&subject, observed, &mut changes);
             for peer in &status.peers {
                 let Some(link) = peer.volume(volume.number) else { continue };
@@ -112,6 +118,10 @@ impl Tracker {
             }
         }
         changes.found
+    }
+
+    pub(super) fn checksum_findings(&self) -> Vec<(ChecksumStatus, u64)> {
+        self.volumes.values().filter_map(|volume| volume.checksums.findings()).collect()
     }
 
     fn observe_link(

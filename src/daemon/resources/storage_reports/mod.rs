@@ -4,6 +4,7 @@
 //! what it could not commit until the node has quorum again.
 
 mod changes;
+mod checksums;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,10 +15,12 @@ use tokio::sync::Notify;
 use self::changes::{StorageChange, Tracker};
 use super::node::Node;
 use crate::cluster::agent::tools::{AttributeScope, ToolReply, ToolRequest};
+use crate::cluster::report::health::HealthWarning;
 use crate::cluster::report::timeline::StorageKind;
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
 use crate::cluster::storage::{self, StorageCondition, StorageEvent, StorageReport};
+use crate::control::checksums::ChecksumStatus;
 use crate::daemon::host::membership;
 use crate::engine::ObserverCallback;
 use crate::io::clock;
@@ -37,6 +40,8 @@ pub(in crate::daemon) struct StorageReports {
 #[derive(Debug, Default)]
 struct Queue {
     condition: StorageCondition,
+    /// The checksum status of each volume, with the number of blocks that were healed since its last scrub.
+    checksums: Vec<(ChecksumStatus, u64)>,
     /// Observed, and not yet part of a report.
     waiting: VecDeque<StorageChange>,
     /// Proposed, and not known to be committed. They keep their numbers, which start at `first`.
@@ -93,6 +98,7 @@ impl Drop for Registration {
         self.0.update(&self.1, |queue| {
             queue.condition.is_up = false;
             queue.condition.problems.clear();
+            queue.checksums.clear();
         });
     }
 }
@@ -118,10 +124,19 @@ impl StorageReports {
             let Registration(reports, resource) = &registration;
             let (found, condition) = (tracker.observe(&observation, now()), changes::condition(&observation));
             reports.update(resource, |queue| {
-                queue.condition = condition;
+                (queue.condition, queue.checksums) = (condition, tracker.checksum_findings());
                 found.into_iter().for_each(|change| queue.push(change));
             });
         })
+    }
+
+    /// The warnings about the damaged blocks of this node's copies.
+    pub(in crate::daemon) fn checksum_warnings(&self, node: &str) -> Vec<HealthWarning> {
+        let resources = self.resources();
+        let volumes = resources.iter().flat_map(|(name, queue)| queue.checksums.iter().map(move |it| (name, it)));
+        volumes
+            .flat_map(|(name, (status, healed))| crate::watch::checksums::warnings(name, node, status, *healed))
+            .collect()
     }
 
     /// Adds an event that the resource's thread cannot see, such as a restore.

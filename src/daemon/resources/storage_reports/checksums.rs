@@ -1,0 +1,90 @@
+//! Turns the successive checksum counters of a volume into storage events.
+//!
+//! A failing disk can damage thousands of blocks, and the timeline keeps 300 events. So a rising counter is reported
+//! only when it has grown tenfold, or after a quiet period.
+
+use crate::cluster::report::timeline::StorageKind;
+use crate::cluster::status::Timestamp;
+use crate::control::checksums::ChecksumStatus;
+
+/// The seconds after which any rise of a counter is reported again.
+const QUIET_SECONDS: u64 = 600;
+
+/// What the previous observations of one volume showed.
+#[derive(Debug, Default)]
+pub(super) struct ChecksumTracker {
+    /// The latest status. `None` while the volume has no table.
+    status: Option<ChecksumStatus>,
+    healed: Counter,
+    bad: Counter,
+    /// The number of healed blocks at the end of the last scrub.
+    healed_at_scrub: u64,
+}
+
+/// The value of a counter that was reported last, and when.
+#[derive(Debug, Default)]
+struct Counter {
+    reported: u64,
+    at: u64,
+}
+
+impl Counter {
+    fn is_due(&mut self, count: u64, now: u64) -> bool {
+        self.reported = self.reported.min(count);
+        let is_due = count > self.reported && (count / 10 >= self.reported || now.abs_diff(self.at) >= QUIET_SECONDS);
+        if is_due {
+            *self = Self { reported: count, at: now };
+        }
+        is_due
+    }
+}
+
+impl ChecksumTracker {
+    /// The events since the previous observation, each with its detail.
+    pub(super) fn observe(&mut self, status: Option<&ChecksumStatus>, now: Timestamp) -> Vec<(StorageKind, String)> {
+        let (before, mut events) = (std::mem::replace(&mut self.status, status.cloned()), Vec::new());
+        let Some(status) = status else { return events };
+        let (healed, bad) = (status.healed_blocks, status.bad_blocks);
+        if self.healed.is_due(healed, now.0) {
+            events.push((StorageKind::BlocksHealed, format!("{healed} since the volume started there")));
+        }
+        if let (true, Some(offset)) = (self.bad.is_due(bad, now.0), status.bad_offsets.first()) {
+            events.push((StorageKind::BlocksBad, format!("{bad}, the first at byte {offset}")));
+        }
+        if status.scrubbed_at_s.is_some() && before.is_some_and(|it| it.scrubbed_at_s != status.scrubbed_at_s) {
+            self.healed_at_scrub = healed;
+            events.push((StorageKind::ScrubFinished, String::new()));
+        }
+        events
+    }
+
+    /// The latest status, with the number of blocks that were healed since the last scrub.
+    pub(super) fn findings(&self) -> Option<(ChecksumStatus, u64)> {
+        self.status.as_ref().map(|it| (it.clone(), it.healed_blocks.saturating_sub(self.healed_at_scrub)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thousand_healed_blocks_make_four_events_and_a_scrub_ends_the_finding() {
+        let (mut tracker, mut status, mut count) = (ChecksumTracker::default(), ChecksumStatus::default(), 0);
+        for healed in 0..=1001 {
+            status.healed_blocks = healed;
+            count += tracker.observe(Some(&status), Timestamp(5)).len();
+        }
+        assert_eq!((count, tracker.findings().unwrap().1), (4, 1001));
+        status.scrubbed_at_s = Some(700);
+        let kinds = tracker.observe(Some(&status), Timestamp(700)).into_iter().map(|(kind, _)| kind);
+        assert!(kinds.eq([StorageKind::BlocksHealed, StorageKind::ScrubFinished]));
+        assert_eq!(tracker.findings().unwrap().1, 0);
+    }
+
+    #[test]
+    fn scrub_from_before_the_attach_is_no_event() {
+        let status = ChecksumStatus { scrubbed_at_s: Some(1), ..ChecksumStatus::default() };
+        assert!(ChecksumTracker::default().observe(Some(&status), Timestamp(5)).is_empty());
+    }
+}

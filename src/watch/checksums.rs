@@ -1,0 +1,72 @@
+//! Describes what the block checksums have found, for the health and the API.
+
+use crate::api::build;
+use crate::api::view::ChecksumView;
+use crate::cluster::report::health::HealthWarning;
+use crate::control::checksums::ChecksumStatus;
+
+/// The damage that was found in this node's part of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SnapshotDamage {
+    pub(crate) volume: String,
+    pub(crate) snapshot: String,
+    pub(crate) healed_blocks: u64,
+    pub(crate) bad_blocks: u64,
+    pub(crate) first_bad_offset: Option<u64>,
+}
+
+pub(crate) fn view(status: &ChecksumStatus) -> ChecksumView {
+    build!(ChecksumView {
+        healed_blocks: status.healed_blocks,
+        bad_blocks: status.bad_blocks,
+        bad_offsets: status.bad_offsets.clone(),
+        unverified_blocks: status.unverified_blocks,
+        is_incomplete: status.is_table_new,
+        scrub_percent: status.scrub_percent,
+        last_scrub: status.scrubbed_at_s,
+    })
+}
+
+/// The warnings about the copy on `node`, of which `healed` blocks were healed since its last scrub.
+///
+/// Unverified blocks are a warning only if copies differ in them, because a mere crash leaves some.
+pub(crate) fn warnings(name: &str, node: &str, status: &ChecksumStatus, healed: u64) -> Vec<HealthWarning> {
+    let (mut found, bad, undecided) = (Vec::new(), status.bad_blocks, status.undecided_blocks);
+    if let Some(offset) = status.bad_offsets.first() {
+        found.push(HealthWarning::new(
+            name,
+            format!("the copy on {node} has damaged blocks that no copy could heal: {bad}, the first at byte {offset}"),
+            "a read of such a block fails until an intact copy connects, the block is overwritten, or a repair accepts one copy's data",
+            format!("shimai why {name}    (on {node})"),
+        ));
+    }
+    if undecided > 0 {
+        found.push(HealthWarning::new(
+            name,
+            format!("the copy on {node} has unverified blocks that differ from another copy: {undecided}"),
+            "no checksum shows which copy is right",
+            format!("shimai verify --wait {name}"),
+        ));
+    }
+    if healed > 0 {
+        found.push(HealthWarning::new(
+            name,
+            format!("the disk on {node} has returned damaged blocks, which were healed from another copy: {healed}"),
+            "no client got wrong data, but the disk may be failing; the warning ends when a scrub has checked the other blocks",
+            format!("shimai verify --wait {name}"),
+        ));
+    }
+    found
+}
+
+pub(crate) fn snapshot_warning(node: &str, damage: &SnapshotDamage) -> Option<HealthWarning> {
+    let (SnapshotDamage { volume, snapshot, bad_blocks: bad, .. }, offset) = (damage, damage.first_bad_offset?);
+    Some(HealthWarning::new(
+        volume,
+        format!(
+            "the snapshot {snapshot} on {node} has damaged blocks that no node could heal: {bad}, the first at byte {offset}"
+        ),
+        "a read of such a block fails until a node that has it intact is online",
+        format!("shimai snapshot delete {volume} {snapshot}    (if no such node will return)"),
+    ))
+}
