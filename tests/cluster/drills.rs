@@ -72,7 +72,7 @@ fn row<'a>(report: &'a Value, fault: &str) -> (&'a str, &'a str) {
 fn the_cluster_of_the_demonstration_passes_its_drill() {
     let (exit, text, report) = Demo::new().run(&["--recovery-timeout", LONG]);
     assert_eq!(exit, Some(0), "{text}");
-    assert!(text.contains("data@before-drill"), "{text}");
+    assert!(text.contains("data@before-drill") && text.contains("another copy healed the block"), "{text}");
     let rows = report["findings"].as_array().expect("a list");
     assert!(rows.iter().filter(|row| row["verdict"] == "passed").count() >= 12, "{text}");
     assert!(rows.iter().all(|row| row["lost"] == 0), "{text}");

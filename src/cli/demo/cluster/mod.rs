@@ -4,6 +4,7 @@
 //! See `cluster` for the nodes and their faults, `network` for the links, `scripts` for the agents, `page` for the web
 //! server and `cli::drill` for the drill.
 
+mod damage;
 mod network;
 mod nodes;
 pub(in crate::cli) mod page;
@@ -128,7 +129,7 @@ fn create_cluster(cluster: &mut DemoCluster, timeline: &mut DemoLog) -> anyhow::
     Ok(())
 }
 
-/// Creates the volume, makes the first node its Primary, and takes a snapshot.
+/// Creates the volume, makes the first node its Primary, takes a snapshot, and damages a block.
 fn create_volume(cluster: &DemoCluster, timeline: &mut DemoLog) -> anyhow::Result<()> {
     let members = cluster.members();
     let Some(first) = members.first() else { bail!("no daemon is running") };
@@ -163,7 +164,7 @@ fn create_volume(cluster: &DemoCluster, timeline: &mut DemoLog) -> anyhow::Resul
     })?;
     run(Action::CreateSnapshot(build!(CreateSnapshot { volume: RESOURCE.into(), snapshot: SNAPSHOT.into() })))?;
     timeline.success("volume", &format!("`shimai snapshot create` has saved it as {RESOURCE}@{SNAPSHOT}"));
-    Ok(())
+    damage::damage_and_read(first, timeline)
 }
 
 /// Configures the services that depend on the volume, and the fence device.
