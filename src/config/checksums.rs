@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::check::volumes_of;
 use super::merged_options::MergedOptions;
-use super::options::Section;
+use super::options::{self, Section, Unit};
 use super::syntax::{Options, ResourceConfig, Sections, VolumeConfig};
-use super::{Config, Resource};
+use super::{Config, Resource, number};
 use crate::model::interval::parse_interval;
 
 /// The option whose value is an interval such as `30d`. The released `Kind` has no variant for that.
@@ -26,6 +26,22 @@ pub(crate) struct ChecksumConfig {
     pub(crate) scrub_rate: Option<u64>,
 }
 
+impl ChecksumConfig {
+    /// Builds the options from the valid values that `written` returns by name, and from the defaults.
+    pub(crate) fn parse<'a>(written: impl Fn(&str) -> Option<&'a str>) -> Self {
+        let text = |name| written(name).or_else(|| options::find(Section::Disk, name)?.default).unwrap_or_default();
+        let bytes =
+            |name, unit: Unit| number::parse(text(name), unit).ok()?.checked_mul(unit.scale()).filter(|it| *it != 0);
+        Self {
+            is_enabled: text("checksums") == "on",
+            disk: Some(text("checksum-disk").to_owned()).filter(|path| !path.is_empty()),
+            cache_bytes: bytes("checksum-cache", Unit::Byte),
+            scrub_interval: scrub_interval(text(SCRUB_INTERVAL)),
+            scrub_rate: bytes("scrub-rate", Unit::KibibytePerSecond),
+        }
+    }
+}
+
 impl Config {
     /// Returns the checksum options of each volume of a resource that was resolved from this configuration.
     pub(crate) fn checksums(&self, resolved: &Resource) -> Vec<ChecksumConfig> {
@@ -34,13 +50,7 @@ impl Config {
         let written = host.map(|host| volumes_of(resource, host)).unwrap_or_default();
         let merge = |own: Option<&VolumeConfig>| {
             let disk = disk_options(self.document.common.as_ref(), resource, own);
-            ChecksumConfig {
-                is_enabled: disk.text("checksums") == Some("on"),
-                disk: disk.string("checksum-disk"),
-                cache_bytes: Some(disk.bytes("checksum-cache")).filter(|bytes| *bytes != 0),
-                scrub_interval: disk.text(SCRUB_INTERVAL).and_then(scrub_interval),
-                scrub_rate: Some(disk.bytes("scrub-rate")).filter(|bytes| *bytes != 0),
-            }
+            ChecksumConfig::parse(|name| disk.explicit(name))
         };
         resolved.volumes.iter().map(|volume| merge(written.iter().find(|it| it.number == volume.number.0))).collect()
     }

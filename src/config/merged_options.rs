@@ -45,7 +45,7 @@ impl<'a> MergedOptions<'a> {
         self.explicit(name).or_else(|| options::find(self.section, name)?.default)
     }
 
-    pub(super) fn string(&self, name: &str) -> Option<String> {
+    fn string(&self, name: &str) -> Option<String> {
         self.text(name).filter(|text| !text.is_empty()).map(str::to_owned)
     }
 
@@ -66,7 +66,7 @@ impl<'a> MergedOptions<'a> {
         u32::try_from(self.number(name)).unwrap_or(u32::MAX)
     }
 
-    pub(super) fn bytes(&self, name: &str) -> u64 {
+    fn bytes(&self, name: &str) -> u64 {
         self.number(name).saturating_mul(self.unit(name).scale())
     }
 

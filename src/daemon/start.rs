@@ -149,6 +149,7 @@ fn exit_with_process(process: i32) -> anyhow::Result<()> {
 }
 
 fn serve(invocation: Invocation) -> anyhow::Result<()> {
+    invocation.checksum_memory.into_iter().for_each(|mib| crate::engine::set_checksum_cache_bytes(mib << 20));
     let Invocation { arguments, nbd_shared_listen, io_backend, device_front_end, device_timeout, .. } = invocation;
     io_backend.into_iter().for_each(backend::prefer);
     let activated_sockets = listeners::passed().context("the sockets of LISTEN_FDS cannot be used")?;

@@ -149,11 +149,28 @@ fn volume(volume: &VolumeView) -> String {
         table(["volume", &volume.name], rows.into_iter().map(|(name, value)| [name.to_owned(), value])),
         hosts(volume),
     ];
+    sections.extend(volume.copies.iter().any(|copy| copy.checksums.is_some()).then(|| checksums(&volume.copies)));
     sections.extend((!volume.exports.is_empty()).then(|| exports(&volume.exports)));
     sections.extend(volume.users.as_deref().filter(|all| !all.is_empty()).map(users));
     sections.extend((!volume.snapshots.is_empty()).then(|| snapshots(&volume.snapshots)));
     sections.extend((!volume.schedules.is_empty()).then(|| schedules(&volume.schedules)));
     sections.join("\n\n")
+}
+
+fn checksums(copies: &[CopyView]) -> String {
+    let row = |copy: &CopyView| {
+        let found = copy.checksums.as_ref();
+        [
+            copy.node.clone(),
+            or_none(&found.map(|it| if it.is_incomplete { "incomplete" } else { "complete" })),
+            or_none(&found.map(|it| it.healed_blocks)),
+            or_none(&found.map(|it| it.bad_blocks)),
+            or_none(&found.map(|it| it.unverified_blocks)),
+            or_none(&found.and_then(|it| it.scrub_percent).map(|percent| format!("{percent}%"))),
+            or_none(&found.and_then(|it| it.last_scrub).map(date)),
+        ]
+    };
+    table(["NODE", "CHECKSUMS", "HEALED", "BAD", "UNVERIFIED", "SCRUB", "LAST-SCRUB"], copies.iter().map(row))
 }
 
 fn exports(exports: &[ExportView]) -> String {

@@ -133,6 +133,9 @@ pub struct Invocation {
     #[arg(long, value_name = "SECONDS", env = "SHIMAI_DEVICE_TIMEOUT", default_value_t = DEVICE_TIMEOUT_SECONDS)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub device_timeout: u64,
+    /// The most memory for the cached checksums of all volumes; the default depends on the machine's memory
+    #[arg(long, value_name = "MIB", env = "SHIMAI_CHECKSUM_MEMORY", value_parser = value_parser!(u64).range(1..=1 << 20))]
+    pub checksum_memory: Option<u64>,
     /// Only check the options, and exit; `shimai replace-daemon` asks the installed program this way
     #[arg(long, hide = true)]
     pub check_replacement: bool,
@@ -144,6 +147,7 @@ impl From<Arguments> for Invocation {
             arguments,
             nbd_shared_listen: None,
             io_backend: None,
+            checksum_memory: None,
             check_replacement: false,
             device_front_end: FrontEnd::Auto,
             device_timeout: DEVICE_TIMEOUT_SECONDS,

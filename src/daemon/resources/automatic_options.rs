@@ -1,5 +1,8 @@
 //! Decides which options of a resource are automatic. Each node derives that from its own configuration.
 
+use std::borrow::Cow;
+use std::path::Path;
+
 use super::node::Node;
 use super::running::RunningResource;
 use crate::config::Config;
@@ -10,15 +13,24 @@ use crate::replica::AutomaticOptions;
 /// The options that select DRBD's resync rate controller.
 const RESYNC_OPTIONS: [&str; 5] = ["resync-rate", "c-plan-ahead", "c-delay-target", "c-fill-target", "c-min-rate"];
 
-/// Gives a running resource the automatic options that follow from `config`, which includes the operator's overrides.
+/// Gives a running resource the automatic options and the checksum options of `config`, which includes the operator's overrides.
 pub(in crate::daemon) fn apply(node: &Node, config: &Config, running: &RunningResource) -> Result<(), RequestError> {
     let name = running.name();
-    let path = volume_files::definition_path(node, name);
-    // As in `Node::resolve`, the definition of a catalog volume takes precedence.
-    let is_other_file = path.as_deref().is_some_and(|path| path != std::path::Path::new(config.main_file()));
-    let definition = is_other_file.then(|| node.config_for(name)).transpose()?;
-    let is_managed = node.has_grants(name) == Some(true);
-    running.set_automatic_options(choose(definition.as_ref().unwrap_or(config), name, is_managed, path.is_some()))
+    let (config, is_in_catalog) =
+        (defining_config(node, config, name)?, volume_files::definition_path(node, name).is_some());
+    running.set_automatic_options(choose(&config, name, node.has_grants(name) == Some(true), is_in_catalog))?;
+    running.set_checksum_options(&config.checksums(&running.resource()))
+}
+
+/// Returns `config`, unless the definition of a catalog volume takes precedence as in `Node::resolve`.
+pub(super) fn defining_config<'a>(
+    node: &Node,
+    config: &'a Config,
+    name: &str,
+) -> Result<Cow<'a, Config>, RequestError> {
+    let is_other_file =
+        volume_files::definition_path(node, name).is_some_and(|path| path != Path::new(config.main_file()));
+    Ok(if is_other_file { Cow::Owned(node.config_for(name)?) } else { Cow::Borrowed(config) })
 }
 
 fn choose(config: &Config, name: &str, is_managed: bool, is_in_catalog: bool) -> AutomaticOptions {

@@ -4,6 +4,7 @@ pub(super) mod adjust;
 pub(super) mod attach;
 pub(super) mod automatic_options;
 pub(super) mod checkpoints;
+mod checksums;
 pub(super) mod clients;
 pub(super) mod differences;
 pub(super) mod generation_ids;

@@ -294,7 +294,9 @@ impl Node {
         )?;
         let name = resource.name.clone();
         resource.link_warnings().iter().for_each(|warning| tracing::warn!(resource = name, "{warning}"));
+        let checksums = super::automatic_options::defining_config(self, config, &name)?.checksums(&resource);
         let extensions = Extensions {
+            checksums: checksums.iter().map(super::checksums::spec).collect(),
             digests: digests(&resource)?,
             swapped_node_ids: node_ids::swapped(config, &resource, self.state_dir()),
             shared_port: self.shared_port,

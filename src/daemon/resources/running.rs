@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
-use crate::config::{OptionOverride, Peer, Resource, Rules};
+use crate::config::{ChecksumConfig, OptionOverride, Peer, Resource, Rules};
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::copies::CopyStatus;
 use crate::control::refusal::StateRefusal;
@@ -27,7 +27,7 @@ use crate::replica::event::{Command, Event};
 use crate::replica::refusal::{Code, Refusal};
 use crate::replica::{AutomaticOptions, DifferenceRequest, Differences};
 
-use super::{attach, node_ids};
+use super::{attach, checksums, node_ids};
 use crate::daemon::host::error::RequestError;
 
 /// The number of attempts for a command that is refused because of a transient state. With the pauses, they take four
@@ -252,6 +252,13 @@ impl RunningResource {
     /// Sets the options that the replica may choose by itself.
     pub(in crate::daemon) fn set_automatic_options(&self, automatic: AutomaticOptions) -> Result<(), RequestError> {
         self.handle.set_automatic_options(automatic).map_err(|error| self.unreachable(error))
+    }
+
+    /// Sets the options of the checksums and of the scrub, by volume.
+    pub(in crate::daemon) fn set_checksum_options(&self, volumes: &[ChecksumConfig]) -> Result<(), RequestError> {
+        let sent = self.handle.set_scrub_options(volumes.iter().map(checksums::scrub_options).collect());
+        sent.and_then(|()| self.handle.set_checksums(volumes.iter().map(checksums::spec).collect()))
+            .map_err(|error| self.unreachable(error))
     }
 
     /// Serves or closes a ublk device.

@@ -158,7 +158,7 @@ pub(super) async fn add_usage(manager: &Arc<Manager>, pools: &mut Vec<PoolView>)
     *pools = measure_pools(manager, take(pools), LIST_TIMEOUT).await;
 }
 
-/// Adds the URIs, the lags, and the errors of steps that are being retried.
+/// Adds the URIs, the lags, the findings of the checksums, and the errors of steps that are being retried.
 pub(super) async fn add_status(manager: &Arc<Manager>, volumes: &mut Vec<VolumeView>) {
     let calls = JoinSet::from_iter(volumes.drain(..).map(|volume| with_status(Arc::clone(manager), volume)));
     *volumes = calls.join_all().await;
@@ -166,8 +166,9 @@ pub(super) async fn add_status(manager: &Arc<Manager>, volumes: &mut Vec<VolumeV
 }
 
 async fn with_status(manager: Arc<Manager>, mut volume: VolumeView) -> VolumeView {
-    for copy in volume.copies.iter().chain(&volume.diskless_hosts).filter(|copy| copy.is_online) {
+    for copy in volume.copies.iter_mut().chain(&mut volume.diskless_hosts).filter(|copy| copy.is_online) {
         let Ok(status) = probe(&manager, &copy.node, &volume.name).await else { continue };
+        copy.checksums = status.checksums;
         if status.is_serving {
             volume.network_uris = status.uris.iter().filter(|uri| !uri.starts_with("nbd+unix:")).cloned().collect();
             volume.uri = status.uris.into_iter().next();

@@ -13,15 +13,17 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::node::Node;
+use crate::api::view::ChecksumView;
 use crate::cluster::catalog::{self, CatalogError, NodeOffer, NodeOffers, Volume};
 use crate::cluster::state::{ClusterState, MemberKind};
 use crate::config::Resource;
 use crate::daemon::devices;
 use crate::daemon::host::{member_calls, volume_files};
 use crate::daemon::storage::{pools, volumes};
+use crate::engine::Inspection;
 use crate::io::task::{boxed, spawn_blocking};
 use crate::manager::Manager;
-use crate::model::state::{ConnectionState, Role};
+use crate::model::state::{ConnectionState, DiskState, Role};
 
 pub(in crate::daemon) const STATUS_TOPIC: &str = "volume-status";
 pub(in crate::daemon) const HOST_TOPIC: &str = "volume-host";
@@ -59,6 +61,11 @@ pub(in crate::daemon) struct VolumeProbe {
     /// The progress of the snapshot that is being copied to the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::daemon) transfer_percent: Option<u8>,
+    /// Whether the volume runs there with its disk attached.
+    pub(in crate::daemon) has_disk: bool,
+    /// What the checksums have found on that disk, if it has a table.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::daemon) checksums: Option<ChecksumView>,
 }
 
 /// Asks a node, which may be this one, for the state of a volume there.
@@ -79,8 +86,10 @@ pub(in crate::daemon) async fn local_status(node: &Node, name: &str) -> VolumePr
         ..VolumeProbe::default()
     };
     if let Some(running) = node.find(name)
-        && let Ok(status) = running.status().await
+        && let Ok(Inspection { status, checksums, .. }) = running.inspect().await
     {
+        probe.has_disk = status.volumes.iter().any(|volume| volume.disk > DiskState::Failed);
+        probe.checksums = checksums.first().map(crate::watch::checksums::view);
         probe.is_serving = status.role == Role::Primary;
         let links = status.peers.iter().flat_map(|peer| &peer.volumes);
         let resync = links.filter(|it| it.replication == ConnectionState::SyncTarget).find_map(|it| it.sync.as_ref());

@@ -10,6 +10,7 @@
 //! Not here: the decisions (`cluster::catalog`), and the work on the nodes (`volumes`, `pools`, `snapshots`).
 
 mod attachment;
+mod checksums;
 mod context;
 mod copies;
 mod evacuation;

@@ -110,6 +110,9 @@ impl<'a> Run<'a> {
         request.restoring_node = wanted.awaits_restore.then(|| self.waiter.node.name().to_owned());
         let without_growth = self.choose_file_system(&mut request, origin).await;
         let request = &request;
+        // A clone has the options of its source.
+        let is_default = wanted.source.is_none() && !wanted.options.contains_key(definition::CHECKSUMS);
+        let gets_checksums = is_default && self.manager.supports_safety_level().await;
         let checked = |edit: &Edit<'_>| {
             let mut volume = catalog::check_new_volume(edit, request, origin)?;
             if let Some(mount) = &volume.mount {
@@ -117,6 +120,9 @@ impl<'a> Run<'a> {
                 let others =
                     volumes.filter_map(|(name, it)| Some((name.as_str(), it.mount.as_ref()?.directory.as_str())));
                 check_not_nested(&mount.directory, others)?;
+            }
+            if gets_checksums {
+                volume.set_checksums(true);
             }
             definition::apply_options(&mut volume, &request.options)?;
             definition::check(name, &volume)?;
@@ -132,9 +138,6 @@ impl<'a> Run<'a> {
             if wanted.awaits_restore {
                 catalog::await_restore(edit, &mut volume);
             }
-            if volume.allows_network_writes {
-                edit.require_safety_level();
-            }
             let id = catalog::plan_create(edit, request, origin, volume, &offers)?;
             catalog::change_labels(edit, name, None, &wanted.labels)?;
             Ok((id, resync_targets(edit.volume(name)?)))
@@ -145,6 +148,9 @@ impl<'a> Run<'a> {
         let volume = state.catalog().volume(name)?;
         let nodes = volume.copies.keys().cloned().collect();
         self.context.note(Note::VolumeCreated { volume: name.into(), size: volume.size, nodes });
+        if is_default && !gets_checksums {
+            self.context.note(Note::ChecksumsUnsupported { volume: name.into() });
+        }
         if volume.copies.len() == 1 {
             self.context.warn(Warning::SingleCopy { volume: name.into() });
         }
@@ -235,13 +241,21 @@ impl<'a> Run<'a> {
             catalog::change_labels(edit, name, None, &request.labels)?;
             let sites = catalog::copy_set(edit.state, name).map(catalog::site_sizes).unwrap_or_default();
             let volume = edit.volume(name)?;
+            let had_checksums = volume.has_checksums();
             definition::apply_options(volume, options)?;
+            // The nodes may have sized the disks of the operation already.
+            if volume.has_checksums() && !had_checksums && volume.operation.is_some() {
+                let message = format!(
+                    "cannot turn on the checksums of {name} during another operation; try again when that has finished"
+                );
+                return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("volume show {name}")));
+            }
             definition::check(name, volume)?;
             if options.iter().any(|(option, _)| option.starts_with("quorum")) {
                 catalog::check_quorum_options(name, volume, &sites)?;
             }
             let rebuilds = volume.rebuild_after_seconds.is_some();
-            if volume.allows_network_writes {
+            if volume.has_safety_level_option() {
                 edit.require_safety_level();
             }
             if rebuilds {
@@ -263,6 +277,12 @@ impl<'a> Run<'a> {
         }
         if changes_services {
             self.finish_services(check).await?;
+        }
+        if request.options.get(definition::CHECKSUMS).is_some_and(|it| it == "on")
+            && self.context.has_changed()
+            && !self.context.options.no_wait
+        {
+            self.until_copies_have_checksums().await;
         }
         if cannot_rebuild {
             self.context.warn(Warning::RebuildHasNoEffect { volume: name.into() });

@@ -31,9 +31,11 @@ use std::path::{Path, PathBuf};
 use self::directory::DirectoryPool;
 use self::error::failed;
 use self::lvm::LvmPool;
+use crate::checksums::usable_bytes_for;
 use crate::cluster::catalog::{Catalog, DEFAULT_POOL, Disk, DiskId, PoolKind, PoolUsage, Snapshot};
 use crate::engine::offline::INITIAL_STRIPING;
 use crate::metadata::layout::Striping;
+use crate::model::units::BLOCK_BYTES;
 
 pub(in crate::daemon) use self::directory::check_writable;
 pub(in crate::daemon) use self::error::PoolError;
@@ -131,6 +133,11 @@ impl PoolStorage {
     /// Whether the pool's disks are files.
     pub(in crate::daemon) fn is_directory(&self) -> bool {
         matches!(self.backend(), Ok(Backend::Directory(_)))
+    }
+
+    /// Whether a new disk with the contents of `source` shares its blocks instead of copying them.
+    pub(in crate::daemon) fn shares_blocks_with(&self, source: &Disk) -> Result<bool, PoolError> {
+        Ok(source.pool.as_ref() == Some(&self.name) && self.usage()?.has_fast_snapshots)
     }
 
     /// Prepares the pool for use on this node.
@@ -245,14 +252,24 @@ impl PoolStorage {
     }
 }
 
-/// The size of a disk for `size` bytes of data: that and internal v09 metadata for four peers, rounded up to 1 MiB.
-pub(in crate::daemon) fn disk_bytes(size: u64) -> u64 {
-    with_metadata(size, INITIAL_STRIPING)
+/// The size of a disk for `size` bytes of data: that, any checksum table, and internal v09 metadata for four peers.
+pub(in crate::daemon) fn disk_bytes(size: u64, has_table: bool) -> u64 {
+    with_metadata(with_table(size, has_table), INITIAL_STRIPING)
 }
 
-/// Like [`disk_bytes`], for an adopted disk with the activity log of `create-md`.
-pub(in crate::daemon) fn adopted_disk_bytes(size: u64) -> u64 {
-    with_metadata(size, Striping::default())
+/// Like [`disk_bytes`], for an adopted disk with external metadata or with the activity log of `create-md`.
+pub(in crate::daemon) fn adopted_disk_bytes(disk: &Disk, size: u64, has_table: bool) -> u64 {
+    let usable = with_table(size, has_table);
+    if disk.meta_disk.is_some() { usable } else { with_metadata(usable, Striping::default()) }
+}
+
+/// Like [`disk_bytes`], for a copied part of a snapshot. In place of the metadata, it has one block for the table's anchor.
+pub(in crate::daemon) fn part_bytes(size: u64, has_table: bool) -> u64 {
+    (with_table(size, has_table) + if has_table { BLOCK_BYTES } else { 0 }).next_multiple_of(MIB)
+}
+
+fn with_table(size: u64, has_table: bool) -> u64 {
+    if has_table { usable_bytes_for(size) } else { size }
 }
 
 fn with_metadata(size: u64, log: Striping) -> u64 {
@@ -262,9 +279,10 @@ fn with_metadata(size: u64, log: Striping) -> u64 {
 
 /// The size to which a disk of `current` bytes is extended so that it has `wanted` bytes. `None` if it has them.
 ///
-/// The metadata can move to the new end only if it does not overlap its old place, so a disk grows by at least that.
-fn extended_bytes(current: u64, wanted: u64) -> Option<u64> {
-    (current < wanted).then(|| wanted.max(current + (disk_bytes(wanted) - wanted)).next_multiple_of(MIB))
+/// The metadata and a checksum table can move to the new end only if they do not overlap their old places, so a disk grows
+/// by at least their size.
+pub(in crate::daemon) fn extended_bytes(current: u64, wanted: u64) -> Option<u64> {
+    (current < wanted).then(|| wanted.max(current + (disk_bytes(wanted, true) - wanted)).next_multiple_of(MIB))
 }
 
 /// The volume's name as part of a disk's name, with a hyphen for each character that `is_allowed` rejects.

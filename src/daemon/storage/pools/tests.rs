@@ -8,6 +8,7 @@ use tempfile::TempDir;
 
 use super::directory::reserve;
 use super::*;
+use crate::checksums::{Anchor, Geometry};
 use crate::engine::pool_file::MARKER;
 use crate::metadata::layout::{Format, Layout, Placement};
 
@@ -219,16 +220,20 @@ fn extension_keeps_the_data_and_a_refused_one_keeps_the_length() {
 #[test]
 fn disk_has_room_for_its_metadata_and_any_growth_lets_the_metadata_move() {
     let layout = |bytes, peers| Layout::compute(Format::V09, Placement::Internal, bytes, peers, INITIAL_STRIPING);
+    let table = |bytes| Anchor::at_end(1, layout(bytes, 4).unwrap().usable_sectors * 512, Geometry::DEFAULT).unwrap();
     let mut random = fastrand::Rng::with_seed(43);
     for _ in 0..10_000 {
         let limit = 1_u64 << random.u32(21..48);
         let size = random.u64(MIB..limit).next_multiple_of(4096);
-        let current = disk_bytes(size);
+        let has_table = random.bool();
+        let current = disk_bytes(size, has_table);
         assert!(layout(current, 4).unwrap().usable_sectors * 512 >= size, "{size}");
-        let wanted = disk_bytes(size + random.u64(1..2000) * 4096);
+        assert!(!has_table || table(current).offset >= size, "{size}");
+        let wanted = disk_bytes(size + random.u64(1..2000) * 4096, has_table || random.bool());
         let Some(extended) = extended_bytes(current, wanted) else { continue };
         assert!(extended >= wanted && extended_bytes(extended, wanted).is_none());
         assert!(layout(extended, 4).unwrap().bitmap >= current, "{size} {wanted}");
+        assert!(table(extended).offset >= table(current).table_bytes().end, "{size} {wanted}");
     }
 }
 

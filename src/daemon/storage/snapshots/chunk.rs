@@ -64,6 +64,12 @@ impl Chunk {
         self.offset.saturating_add(self.zeroes).saturating_add(self.data.len() as u64)
     }
 
+    /// The bytes of a range of the snapshot, if the chunk has all of them.
+    pub(super) fn bytes(&self, range: &std::ops::Range<u64>) -> Option<Vec<u8>> {
+        let byte = |at: u64| (at - self.offset).checked_sub(self.zeroes).map_or(0, |index| self.data[index as usize]);
+        (self.offset <= range.start && range.end <= self.end()).then(|| range.clone().map(byte).collect())
+    }
+
     pub(super) fn encode(self) -> Vec<u8> {
         let mut bytes = self.data;
         bytes.extend(self.offset.to_be_bytes());

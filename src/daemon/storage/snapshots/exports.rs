@@ -66,6 +66,7 @@ pub(super) async fn update(
             name: name.clone(),
             path: disk.path.clone().into(),
             bytes: snapshot.size,
+            healer: super::healing::healer(node, disk),
         };
         let exports = ready_parts(&state, volume, node.name()).map(export).collect();
         let request = SnapshotRequest::Export(exports, Box::new(move |uris| drop(sender.send(uris))));
@@ -81,7 +82,7 @@ async fn activate(node: &Node, state: &ClusterState, disk: Disk) -> Result<(), S
     blocking(move || pool.activate(&disk)).await
 }
 
-fn ready_parts<'a>(
+pub(super) fn ready_parts<'a>(
     state: &'a ClusterState,
     volume: &str,
     node: &'a str,

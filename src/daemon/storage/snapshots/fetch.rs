@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +10,10 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 use super::chunk::{Chunk, ChunkWriter, InitialContents};
+use super::part_reader::local_entries;
 use super::transfer::{QUEUE_MAX, TransferError, check_room, read_part, snapshots_of};
-use super::{Question, TOPIC};
+use super::{Question, TOPIC, entries};
+use crate::checksums::Entry;
 use crate::cluster::catalog::{self, Disk, DiskId, Snapshot};
 use crate::cluster::state::ClusterState;
 use crate::daemon::storage::node::Node;
@@ -23,8 +26,8 @@ use crate::manager::{Manager, ROLLOUT};
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often each source is asked for a chunk, and the pause after a failure. A short outage must not restart a long transfer.
-const READ_ATTEMPTS: usize = 5;
-const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(super) const READ_ATTEMPTS: usize = 5;
+pub(super) const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A part from which chunks can be read.
 pub(super) struct Source {
@@ -85,19 +88,43 @@ impl Fetcher {
         Ok(())
     }
 
-    async fn read(&self, source: &mut Source, offset: u64, size: u64) -> Result<Chunk, TransferError> {
+    pub(super) async fn read(&self, source: &mut Source, offset: u64, size: u64) -> Result<Chunk, TransferError> {
         let (volume, disk) = (self.volume.clone(), source.disk);
         if source.node == self.node.name() {
-            let node = Arc::clone(&self.node);
-            let read =
-                tokio::time::timeout(READ_TIMEOUT, spawn_blocking(move || read_part(&node, &volume, disk, offset)));
-            return read
-                .await
-                .map_err(|_| CallError::TimedOut { node: source.node.clone(), limit: READ_TIMEOUT })??;
+            return self.read_locally(move |node| read_part(node, &volume, disk, offset)).await;
         }
-        let question = serde_json::to_string(&Question::Read { volume, disk, offset }).expect("it has no maps");
-        let reply = source.connection.call(ROLLOUT, [TOPIC, &question].join(" ").into_bytes(), READ_TIMEOUT).await?;
+        let reply = source.ask(&Question::Read { volume, disk, offset }).await?;
         Chunk::decode(&reply, offset, size).ok_or_else(|| TransferError::Damaged(source.node.clone()))
+    }
+
+    /// Returns the checksums of `blocks`. They are empty if the part has no table.
+    pub(super) async fn read_entries(
+        &self,
+        source: &mut Source,
+        blocks: Range<u64>,
+    ) -> Result<Vec<Entry>, TransferError> {
+        let (volume, disk) = (self.volume.clone(), source.disk);
+        if source.node == self.node.name() {
+            return self.read_locally(move |node| local_entries(node, &volume, disk, blocks)).await;
+        }
+        let reply = source.ask(&Question::Checksums { volume, disk, blocks: blocks.clone() }).await?;
+        entries::decode(&reply, &blocks).ok_or_else(|| TransferError::Damaged(source.node.clone()))
+    }
+
+    async fn read_locally<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Node) -> Result<T, TransferError> + Send + 'static,
+    ) -> Result<T, TransferError> {
+        let node = Arc::clone(&self.node);
+        let read = tokio::time::timeout(READ_TIMEOUT, spawn_blocking(move || read(&node))).await;
+        read.map_err(|_| CallError::TimedOut { node: self.node.name().to_owned(), limit: READ_TIMEOUT })??
+    }
+}
+
+impl Source {
+    async fn ask(&mut self, question: &Question) -> Result<Vec<u8>, CallError> {
+        let question = serde_json::to_string(question).expect("it has no maps");
+        self.connection.call(ROLLOUT, [TOPIC, &question].join(" ").into_bytes(), READ_TIMEOUT).await
     }
 }
 

@@ -6,20 +6,27 @@
 //! ```
 //!
 //! The command only waits, so its client or its daemon may die. No log entry is written while writes are paused.
-//! Afterwards, `reconciler` checks that the parts still exist, and `transfer` brings them to new copies.
+//! Afterwards, `reconciler` checks that the parts still exist, `scrub` that they are intact, and `transfer`
+//! brings them to new copies.
 //!
 //! Not here: the decisions (`cluster::catalog`), and rollback and clone, which are operations on a volume.
 
 mod barrier;
+mod checksums;
 mod chunk;
 mod coordinator;
+mod entries;
 mod error;
 mod exports;
 mod fetch;
 mod freeze;
+mod healing;
 mod part;
+mod part_reader;
 mod reconciler;
 mod resync;
+mod scrub;
+mod scrub_records;
 mod transfer;
 mod wait;
 
@@ -36,15 +43,18 @@ use super::turns::Turns;
 use crate::cluster::catalog::{self, DiskId, Edit};
 use crate::cluster::state::ClusterState;
 use crate::daemon::host::member_calls;
-use crate::engine::ReplyCallback;
+use crate::daemon::resources::running::RunningResource;
+use crate::engine::{ReplyCallback, SnapshotRequest};
 use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 
+pub(in crate::daemon) use self::checksums::{FilledDisk, SnapshotChecksums};
 pub(in crate::daemon) use self::error::SnapshotError;
 pub(in crate::daemon) use self::fetch::Download;
 pub(in crate::daemon) use self::freeze::BackupFreeze;
 pub(in crate::daemon) use self::resync::{perform_resync_handler, resync_hook, resync_problem};
+pub(in crate::daemon) use self::scrub_records::damaged_snapshots;
 pub(in crate::daemon) use self::transfer::TransferError;
 pub(in crate::daemon) use self::wait::{create_scheduled, update_exports, wait_until_finished};
 pub(in crate::daemon) use crate::manager::agents::thaw_leftovers;
@@ -75,6 +85,7 @@ pub(in crate::daemon) struct Snapshots {
     transfer_turns: Turns,
     /// Held while a list of exports is read from the state and sent to a resource.
     export_turn: Mutex<()>,
+    scrubs: scrub_records::ScrubRecords,
 }
 
 /// A question to a node that has a part of a snapshot. `version` is the version of the catalog that it must have first.
@@ -95,6 +106,8 @@ pub(in crate::daemon) enum Question {
     Export { volume: String, version: u64 },
     /// The reply is the chunk of a ready part at this offset, in binary. Only members of catalog level 3 are asked.
     Read { volume: String, disk: DiskId, offset: u64 },
+    /// The reply has the checksums of these blocks of a ready part, in binary. It also needs catalog level 3.
+    Checksums { volume: String, disk: DiskId, blocks: std::ops::Range<u64> },
 }
 
 /// Why a snapshot of a volume cannot be copied to this node, if so.
@@ -118,6 +131,7 @@ pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
         coordinator::run(&node, &manager),
         reconciler::run(&node, &manager),
         exports::run(&node, &manager),
+        scrub::run(&node, &manager),
         discard_stalled(&manager)
     );
 }
@@ -131,6 +145,7 @@ pub(in crate::daemon) fn serve_call(node: Arc<Node>, question: Question, call: M
         Question::Freeze { volume, node: reader, id } => _ = spawn(freeze::serve(node, volume, reader, id, call)),
         Question::Progress { disk } => member_calls::reply(call, Ok(part::copied_bytes(&node, disk))),
         Question::Read { volume, disk, offset } => transfer::serve(node, volume, disk, offset, call),
+        Question::Checksums { volume, disk, blocks } => part_reader::serve(node, volume, disk, blocks, call),
         Question::Export { volume, version } => {
             spawn(async move {
                 member_calls::reply(
@@ -219,6 +234,13 @@ fn engine_reply() -> (ReplyCallback, impl Future<Output = Result<(), SnapshotErr
         }
     };
     (callback, result)
+}
+
+/// Makes the checksums on a volume's disk current. In a snapshot of that disk, open regions would have only hints.
+async fn close_checksums(running: &RunningResource) -> Result<(), SnapshotError> {
+    let (callback, closed) = engine_reply();
+    running.request_snapshot(SnapshotRequest::CloseChecksums(callback))?;
+    closed.await
 }
 
 /// Starts blocking work on its own thread at once, and returns a future for its result.

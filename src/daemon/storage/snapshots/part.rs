@@ -7,28 +7,26 @@
 //! Invariant: the part is marked busy before the catalog is read, and until nothing can touch its disk any more. A
 //! tombstone is therefore either seen here, or waits for this task.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use tokio::sync::oneshot;
 
-use super::{SnapshotError, blocking, caught_up, commit, engine_reply, lock, wait_for_state};
+use super::{SnapshotError, blocking, caught_up, close_checksums, commit, engine_reply, lock, wait_for_state};
 use crate::cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot, SnapshotState};
 use crate::cluster::state::ClusterState;
 use crate::daemon::host::crash_point::crash_point;
 use crate::daemon::host::member_calls::reply;
 use crate::daemon::resources::running::RunningResource;
 use crate::daemon::storage::node::Node;
-use crate::daemon::storage::pools::{Contents, PoolStorage};
+use crate::daemon::storage::pools::{Contents, PoolError, PoolStorage, part_bytes};
+use crate::engine::offline::{NewTable, erase_stale_anchor};
 use crate::engine::{CopyTarget, SnapshotRequest};
 use crate::io::holes;
 use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 use crate::model::state::DiskState;
-
-/// A copy's disk is a multiple of this, which suits every block size.
-pub(super) const DISK_UNIT_BYTES: u64 = 1 << 20;
 
 /// How other requests reach the task of a part.
 #[derive(Debug)]
@@ -182,7 +180,10 @@ impl PartTask {
         }
         check_room_for_fast_snapshot(&self.origin, &usage).await?;
         if !self.pool.is_directory() {
+            // The first call leaves little to write during the pause.
+            close_checksums(&self.running).await?;
             self.wait_for_capture(calls).await?;
+            close_checksums(&self.running).await?;
             let (pool, origin, disk) = (self.pool.clone(), self.origin.clone(), self.disk.clone());
             return blocking(move || pool.snapshot(&origin, &disk)).await;
         }
@@ -204,20 +205,25 @@ impl PartTask {
         is_zeroed: bool,
         may_clone: bool,
     ) -> Result<String, SnapshotError> {
-        let (allocated, partial) = oneshot::channel::<PathBuf>();
+        let (allocated, partial) = oneshot::channel();
         let (filled, result) = std::sync::mpsc::channel::<Result<(), SnapshotError>>();
-        let (pool, disk, bytes) = (self.pool.clone(), self.disk.clone(), self.bytes.next_multiple_of(DISK_UNIT_BYTES));
+        let has_table = !self.running.inspect().await.map_err(|_| SnapshotError::NotRunning)?.checksums.is_empty();
+        let (pool, disk, size) = (self.pool.clone(), self.disk.clone(), self.bytes);
         let origin = self.origin.clone();
         let built = blocking(move || {
             let contents = if may_clone { Contents::ForCloning(&origin) } else { Contents::Blank };
             let mut allocated = Some(allocated);
-            pool.build(&disk, bytes, contents, &|_| true, &mut |path| {
-                let _ = allocated.take().map(|sender| sender.send(path.to_owned()));
-                result.recv().unwrap_or(Err(SnapshotError::Cancelled))
+            pool.build(&disk, part_bytes(size, has_table), contents, &|_| true, &mut |path| {
+                let failed =
+                    |source| SnapshotError::Pool(PoolError::Io { action: "write", path: path.to_owned(), source });
+                let table = has_table.then(|| NewTable::plan(path, size, None)).transpose().map_err(failed)?;
+                let _ = allocated.take().map(|it| it.send((path.to_owned(), table.as_ref().map(NewTable::anchor))));
+                result.recv().unwrap_or(Err(SnapshotError::Cancelled))?;
+                table.map_or_else(|| erase_stale_anchor(path, size), NewTable::write_anchor).map_err(failed)
             })
         });
-        let Ok(path) = partial.await else { return built.await.and(Err(SnapshotError::Cancelled)) };
-        let target = CopyTarget { id: self.disk.id.0, path, bytes: self.bytes, is_zeroed, may_clone, progress };
+        let Ok((path, table)) = partial.await else { return built.await.and(Err(SnapshotError::Cancelled)) };
+        let target = CopyTarget { id: self.disk.id.0, path, bytes: self.bytes, is_zeroed, may_clone, progress, table };
         let outcome = self.fill(calls, target).await;
         // Writes stay paused until the reply, and removing the partial disk takes time.
         calls.reply(outcome.as_ref().copied());

@@ -92,6 +92,9 @@ async fn take(node: &Arc<Node>, manager: Arc<Manager>, volume: &str) -> Result<(
         return Ok(());
     }
     check_room_for_fast_snapshot(&origin, &usage).await?;
+    if let Some(running) = node.find(volume) {
+        super::close_checksums(&running).await?;
+    }
     let mut disk = Disk::default();
     disk.id = DiskId(random_u64().map_err(|error| SnapshotError::Random { error })?);
     (disk.volume, disk.pool) = (volume.to_owned(), origin.pool.clone());

@@ -15,15 +15,17 @@ use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
 
+use super::checksums::{FilledDisk, SnapshotChecksums};
 use super::chunk::{Chunk, ChunkWriter, InitialContents};
 use super::fetch::Fetcher;
-use super::part::{BusyMark, DISK_UNIT_BYTES};
+use super::part::BusyMark;
 use super::{commit, lock, wait_for_state};
 use crate::cluster::catalog::{self, Disk, DiskId, PoolUsage, Snapshot};
 use crate::cluster::state::ClusterState;
 use crate::daemon::host::crash_point::crash_point;
 use crate::daemon::storage::node::Node;
-use crate::daemon::storage::pools::{Contents, PoolError, PoolStorage};
+use crate::daemon::storage::pools::{Contents, PoolError, PoolStorage, part_bytes};
+use crate::engine::offline::{NewTable, erase_stale_anchor};
 use crate::io::task::spawn_blocking;
 use crate::manager::Manager;
 use crate::manager::consensus::{CallError, MemberCall};
@@ -45,6 +47,10 @@ pub(in crate::daemon) enum TransferError {
     NoPart,
     #[error("{0} has sent damaged data")]
     Damaged(String),
+    #[error(
+        "the block at byte {offset} of the snapshot is damaged, and no online node has it intact; with checksums=on, only that block would be unreadable"
+    )]
+    BadBlock { offset: u64 },
     #[error("cannot read {path}: {source}")]
     Read { path: String, source: io::Error },
     #[error("the thin pool is {0}% full; extend it, or delete snapshots")]
@@ -67,6 +73,12 @@ pub(super) fn serve(node: Arc<Node>, volume: String, disk: DiskId, offset: u64, 
 
 /// Reads a chunk of a disk that the catalog lists as a ready part on this node. It blocks.
 pub(super) fn read_part(node: &Node, volume: &str, disk: DiskId, offset: u64) -> Result<Chunk, TransferError> {
+    let (Disk { path, .. }, size) = ready_part(node, volume, disk)?;
+    Chunk::read(Path::new(&path), offset, size).map_err(|source| TransferError::Read { path, source })
+}
+
+/// Activates a ready part on this node, and returns it with the size of its snapshot. It blocks.
+pub(super) fn ready_part(node: &Node, volume: &str, disk: DiskId) -> Result<(Disk, u64), TransferError> {
     let state = node.try_manager().ok_or(TransferError::Cancelled)?.consensus().latest();
     let mut parts = snapshots_of(&state, volume).filter_map(|it| Some((it.parts.get(node.name())?, it.size)));
     let (part, size) = parts.find(|(part, _)| part.is_ready && part.disk.id == disk).ok_or(TransferError::NoPart)?;
@@ -74,7 +86,7 @@ pub(super) fn read_part(node: &Node, volume: &str, disk: DiskId, offset: u64) ->
     if part.disk.pool.is_some() && !path.exists() {
         pool_of(node, &state, &part.disk)?.activate(&part.disk)?;
     }
-    Chunk::read(path, offset, size).map_err(|source| TransferError::Read { path: part.disk.path.clone(), source })
+    Ok((part.disk.clone(), size))
 }
 
 pub(super) fn snapshots_of<'a>(state: &'a ClusterState, volume: &str) -> impl Iterator<Item = &'a Snapshot> + use<'a> {
@@ -132,7 +144,14 @@ impl Transfer<'_> {
         let sources = fetcher.sources(&manager, &state, snapshot);
         drop(manager);
         let (pool, base) = (pool_of(self.node, &state, self.disk)?, self.nearest_part(&state, snapshot));
-        let target = Target { pool, disk: self.disk.clone(), size: snapshot.size, base, _busy: busy };
+        let target = Target {
+            node: Arc::clone(self.node),
+            pool,
+            disk: self.disk.clone(),
+            size: snapshot.size,
+            base,
+            _busy: busy,
+        };
         let (queue, chunks) = mpsc::channel(QUEUE_MAX);
         let built = spawn_blocking(move || target.build(chunks));
         let fetched = fetcher.fetch(sources, snapshot.size, queue, &|percent| self.set_percent(percent)).await;
@@ -157,6 +176,7 @@ impl Drop for Transfer<'_> {
 
 /// The disk that a transfer builds. Its methods block.
 struct Target {
+    node: Arc<Node>,
     pool: PoolStorage,
     disk: Disk,
     size: u64,
@@ -167,11 +187,12 @@ struct Target {
 
 impl Target {
     fn build(self, mut chunks: mpsc::Receiver<Chunk>) -> Result<String, TransferError> {
-        let (mut first, mut usage) = (None, PoolUsage::default());
+        let (mut first, mut usage, mut checksums) = (None, PoolUsage::default(), None);
         if !self.pool.exists(&self.disk)? {
             // Nothing is allocated before a source has replied.
             first = Some(chunks.blocking_recv().ok_or(TransferError::Cancelled)?);
             usage = check_room(&self.pool)?;
+            checksums = SnapshotChecksums::of(&self.node, &self.disk)?;
         }
         let (contents, initial) = match &self.base {
             _ if !usage.reads_zeroes => (Contents::Blank, InitialContents::Undefined),
@@ -193,10 +214,21 @@ impl Target {
             }
             writer.flush()
         };
-        let mut prepare =
-            |path: &Path| fill(path).map_err(|source| PoolError::Io { action: "write", path: path.to_owned(), source });
-        let bytes = self.size.next_multiple_of(DISK_UNIT_BYTES);
-        Ok(self.pool.build(&self.disk, bytes, contents, &|_| true, &mut prepare)?)
+        let (size, bytes) = (self.size, part_bytes(self.size, checksums.is_some()));
+        let mut prepare = |path: &Path| -> Result<(), TransferError> {
+            let failed = |source| PoolError::Io { action: "write", path: path.to_owned(), source };
+            fill(path).and_then(|()| erase_stale_anchor(path, size)).map_err(failed)?;
+            let Some(checksums) = checksums.take() else { return Ok(()) };
+            let table = NewTable::plan(path, size, None).map_err(failed)?;
+            checksums.apply(&FilledDisk { path, size, is_shared: false, is_wanted: &|| self.is_wanted() }, Some(table))
+        };
+        self.pool.build(&self.disk, bytes, contents, &|_| true, &mut prepare)
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.node
+            .try_manager()
+            .is_some_and(|it| !it.consensus().latest().catalog().tombstones.contains_key(&self.disk.id))
     }
 }
 

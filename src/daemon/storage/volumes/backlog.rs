@@ -35,12 +35,13 @@ pub(super) async fn prepare(
         return Ok(StepResult::Built { path: build_empty(task, state, disk, size).await? });
     }
     let (state_dir, minor) = (task.node.state_dir().to_owned(), own_minor(task, state)?);
+    let bytes = disk_bytes(size, task.has_checksums(state));
     let extend = move |pool: &PoolStorage, disk: &Disk| -> Result<(), VolumeError> {
         pool.activate(disk)?;
         // This records the place of the metadata, even if the disk was never attached. The start moves it.
         let location = MetadataLocation { path: disk.path.clone().into(), placement: Placement::Internal };
         check_resize(&location, &state_dir, minor, false)?;
-        Ok(pool.extend(disk, disk_bytes(size))?)
+        Ok(pool.extend(disk, bytes)?)
     };
     in_pool(&task.node, state, disk, extend).await?;
     Ok(StepResult::Done)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use crate::cluster::catalog::{self, CatalogError, NewCopy, QUORUM_OPTIONS, Volume, VolumeCopy};
+use crate::cluster::catalog::{self, CHECKSUM_DISK_OPTION, CatalogError, NewCopy, QUORUM_OPTIONS, Volume, VolumeCopy};
 use crate::cluster::state::ClusterState;
 use crate::config::options::{self, OptionSpec, Section, Settable};
 use crate::config::{Config, MemoryFiles, check_override};
@@ -35,6 +35,9 @@ const REBUILD_AFTER: &str = "rebuild-after";
 /// The option of the catalog that lets network clients write to a volume that the cluster mounts.
 pub(in crate::daemon) const NETWORK_WRITES: &str = "allow-network-writes";
 
+/// The option that turns the block checksums on or off.
+pub(in crate::daemon) const CHECKSUMS: &str = "checksums";
+
 /// The longest string in a `.res` file.
 const HANDLER_BYTES_MAX: usize = 255;
 
@@ -62,8 +65,9 @@ pub(in crate::daemon) fn render(state: &ClusterState, name: &str, volume: &Volum
         }
     };
     let set = catalog::copy_set(state, name).filter(|_| volume.is_multi_copy);
-    let hosts =
-        volume.hosts().map(|(node, copy)| host(node, copy, copy.address.unwrap_or_else(|| address(node, copy)), set));
+    let hosts = volume
+        .hosts()
+        .map(|(node, copy)| host(volume, node, copy, copy.address.unwrap_or_else(|| address(node, copy)), set));
     resource(name, volume, &hosts.collect::<String>(), set)
 }
 
@@ -115,7 +119,7 @@ pub(in crate::daemon) fn check(name: &str, volume: &Volume) -> Result<(), Catalo
     let example = |(node_id, node): (u8, &&str)| {
         let mut copy = VolumeCopy::default();
         (copy.node_id, copy.disk.path) = (node_id, "/disk".into());
-        host(node, &copy, SocketAddr::new(IpAddr::from([192, 0, 2, 1 + node_id]), 7788), set)
+        host(volume, node, &copy, SocketAddr::new(IpAddr::from([192, 0, 2, 1 + node_id]), 7788), set)
     };
     let text = resource(name, volume, &(0..).zip(nodes).map(example).collect::<String>(), set);
     let config = Config::load("volume.res", &MemoryFiles::single("volume.res", text))
@@ -175,8 +179,21 @@ pub(in crate::daemon) fn apply_options(volume: &mut Volume, options: &[(String, 
             volume.allows_network_writes = value == "yes";
             continue;
         }
+        if name == CHECKSUMS {
+            if !["on", "off"].contains(&value.as_str()) {
+                return Err(CatalogError::usage(format!("the option {name} must be on or off, not {value:?}")));
+            }
+            volume.set_checksums(value == "on");
+            continue;
+        }
         let spec = find_option(name)?;
         let key = format!("{}.{}", spec.section.keyword(), spec.name);
+        let has_adopted_disk = volume.copies.values().any(|copy| copy.disk.pool.is_none());
+        if key == CHECKSUM_DISK_OPTION && !(value.is_empty() || has_adopted_disk && value.starts_with('/')) {
+            return Err(CatalogError::usage(
+                "checksum-disk needs an absolute path and an adopted disk; a disk of a pool holds its own checksums",
+            ));
+        }
         if !value.is_empty() {
             check_value(spec, value)?;
         }
@@ -245,6 +262,7 @@ fn check_value(spec: &OptionSpec, value: &str) -> Result<(), CatalogError> {
 
 fn resource(name: &str, volume: &Volume, hosts: &str, set: Option<&CopySet>) -> String {
     let mut options = volume.options.clone();
+    options.remove(CHECKSUM_DISK_OPTION);
     if let Some(set) = set {
         // The option also keeps a resource with only two hosts under the multi-copy rules.
         let [by_quorum, by_redundancy] = QUORUM_OPTIONS;
@@ -299,7 +317,7 @@ fn connections(set: &CopySet) -> String {
     text
 }
 
-fn host(node: &str, copy: &VolumeCopy, address: SocketAddr, set: Option<&CopySet>) -> String {
+fn host(volume: &Volume, node: &str, copy: &VolumeCopy, address: SocketAddr, set: Option<&CopySet>) -> String {
     let family = if address.is_ipv6() { "ipv6" } else { "ipv4" };
     let own = set.and_then(|set| Some((set, set.hosts.get(node)?)));
     let mut lines = vec![
@@ -315,6 +333,10 @@ fn host(node: &str, copy: &VolumeCopy, address: SocketAddr, set: Option<&CopySet
         lines.push(format!("meta-disk {}", copy.disk.meta_disk.as_deref().unwrap_or("internal")));
     }
     let mut text = format!("    on {} {{\n        {};\n", host_name(node), lines.join(";\n        "));
+    let is_adopted = copy.disk.pool.is_none() && !copy.disk.path.is_empty();
+    if let Some(path) = volume.options.get(CHECKSUM_DISK_OPTION).filter(|_| is_adopted) {
+        let _ = writeln!(text, "        disk {{ checksum-disk {}; }}", quoted(path));
+    }
     if let Some((set, host)) = own.filter(|(set, host)| host.site != set.site) {
         let _ = writeln!(text, "        options {{ quorum {}; }}", quorum(set, host.site));
     }
@@ -402,6 +424,18 @@ mod tests {
         }
     }
 
+    #[test]
+    fn checksum_disk_applies_only_to_adopted_copies() {
+        let mut volume = volume(&[("checksums", "on")]).unwrap();
+        apply_options(&mut volume, &[("checksum-disk".into(), "/sums".into())]).unwrap();
+        volume.copies.get_mut("bravo").unwrap().disk.pool = Some("default".into());
+        volume.copies.values_mut().for_each(|copy| copy.address = Some(([192, 0, 2, 1 + copy.node_id], 7788).into()));
+        let files = MemoryFiles::single("t.res", render(&ClusterState::default(), "data", &volume));
+        let config = Config::load("t.res", &files).unwrap();
+        let disk = |node| config.checksums(&config.resolve("data", node).unwrap()).remove(0).disk;
+        assert_eq!(["alpha", "bravo"].map(disk), [Some("/sums".to_owned()), None]);
+    }
+
     const PAIR: &[(&str, &[&str])] = &[("alpha", &["10.0.0.1:7780"]), ("bravo", &["10.0.0.2:7780"])];
 
     #[test]
@@ -439,6 +473,9 @@ mod tests {
             ("quorum", "majority", "a two-copy volume cannot"),
             ("rebuild-after", "10", "with the unit"),
             ("allow-network-writes", "maybe", "yes or no"),
+            ("checksums", "", "on or off"),
+            ("checksum-disk", "/dev/vg/sums", "an adopted disk"),
+            ("scrub-interval", "30", "such as 12h"),
             ("tcp-cork", "no", "no effect"),
             ("tls", "maybe", "maybe"),
             ("verify-alg", "rot13", "rot13"),

@@ -64,6 +64,11 @@ pub(super) enum VolumeError {
     Adopted { path: String },
     #[error("{path} has {bytes} bytes, and shimai does not extend an adopted disk; extend it to {needed} bytes first")]
     AdoptedTooSmall { path: String, bytes: u64, needed: u64 },
+    #[error("cannot make room for the checksums: {error}")]
+    NoRoomForChecksums {
+        #[source]
+        error: Box<Self>,
+    },
     #[error("cannot remove {}: {user} is still up on this node", .path)]
     DiskInUse { path: String, user: String },
     #[error("the volume has no disk on this node")]

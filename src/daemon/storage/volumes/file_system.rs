@@ -117,9 +117,12 @@ async fn attach_and_format(task: &VolumeTask, fs: &str) -> Result<(), ToolError>
     let begin = |edit: &mut catalog::Edit<'_>| catalog::begin_format(edit, node.name(), name);
     task.manager().map_err(|_| ToolError::ManagerStopped)?.update_catalog(begin).await?;
     crash_point("format:begun");
+    let has_checksums = task.manager().is_ok_and(|manager| task.has_checksums(&manager.consensus().latest()));
     match fs {
         // A discard frees nothing on a new disk, and a thin volume would be read in full.
         "ext4" => run("mkfs.ext4", &["-q", "-F", "-e", "remount-ro", "-E", "nodiscard"], &link).await?,
+        // A write of less than a block would have to read the rest for the checksum.
+        "xfs" if has_checksums => run("mkfs.xfs", &["-q", "-f", "-K", "-s", "size=4096"], &link).await?,
         "xfs" => run("mkfs.xfs", &["-q", "-f", "-K"], &link).await?,
         _ => return Err(ToolError::Unsupported { fs: fs.to_owned() }),
     }

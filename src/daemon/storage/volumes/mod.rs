@@ -9,6 +9,7 @@
 //! and the commands (`storage_commands`).
 
 mod backlog;
+mod checksums;
 pub(in crate::daemon) mod definition;
 mod descriptions;
 mod error;

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::steps::{self, Unfinished};
-use super::{VolumeError, backlog, file_system, lock, start};
+use super::{VolumeError, backlog, checksums, file_system, lock, start};
 use crate::cluster::catalog::{self, Step, StepResult};
 use crate::cluster::history::Report;
 use crate::cluster::state::{ClusterState, Entry};
@@ -118,6 +118,10 @@ impl VolumeTask {
         self.manager.upgrade().ok_or(VolumeError::ManagerStopped)
     }
 
+    pub(super) fn has_checksums(&self, state: &ClusterState) -> bool {
+        state.catalog().volumes.get(&self.name).is_some_and(catalog::Volume::has_checksums)
+    }
+
     async fn run(self, mut woken: watch::Receiver<()>) -> (String, watch::Receiver<()>) {
         let mut delay = RETRY_DELAY_MIN;
         loop {
@@ -146,7 +150,7 @@ impl VolumeTask {
         unfinished = unfinished.or(file_system::detach_format_device(node.run_dir(), name).await.err());
         unfinished = unfinished.or(self.clear_obsolete_failure(&state).await.err());
         unfinished = unfinished.or(backlog::reconnect_prepared_hosts(self, &state).await.err());
-        let mut unfinished = unfinished.map(Unfinished::Failed);
+        let mut unfinished = unfinished.map(Unfinished::Failed).or(checksums::make_room(self, &state).await.err());
         for step in catalog::due_steps(&state, node.name(), name) {
             match self.run_step(&state, &step).await {
                 Ok(()) => return Ok(Progress::Recorded),

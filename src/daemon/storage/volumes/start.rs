@@ -1,5 +1,7 @@
 //! Prepares the start of a catalog volume, and applies a changed definition to a running one.
 
+use std::fs::File;
+use std::io::{Seek, SeekFrom};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +19,7 @@ use crate::daemon::host::volume_files;
 use crate::daemon::resources::{adjust, automatic_options};
 use crate::daemon::settings;
 use crate::daemon::storage::node::Node;
-use crate::daemon::storage::pools::PoolStorage;
+use crate::daemon::storage::pools::{PoolStorage, disk_bytes};
 use crate::engine::has_abandoned_requests;
 use crate::engine::offline::{MetadataLocation, check_resize};
 use crate::io::task::spawn_blocking;
@@ -51,15 +53,29 @@ pub(in crate::daemon) async fn before_start(node: &Node, name: &str) -> Result<(
         // The disk still hangs, and the volume starts without it.
         return Ok(());
     }
+    let mut room = None;
     if let Some(pool) = &copy.disk.pool {
         let pool = PoolStorage::open(node.state_dir(), state.catalog(), pool).map_err(VolumeError::Pool)?;
-        let disk = copy.disk.clone();
+        let (disk, volume) = (copy.disk.clone(), state.catalog().volumes.get(name));
+        room = volume.filter(|it| it.has_checksums()).map(|it| (pool.clone(), disk_bytes(it.size, true)));
         blocking(move || Ok(pool.activate(&disk)?)).await?;
     }
     // After an interrupted grow the metadata is still at the old end, and an attach would find no room for the new size.
     if copy.disk.meta_disk.is_none() {
         let state_dir = node.state_dir().to_owned();
-        let check = spawn_blocking(move || drop(check_resize(&location, &state_dir, copy.minor, false)));
+        let check = spawn_blocking(move || {
+            let move_metadata = || check_resize(&location, &state_dir, copy.minor, false).is_ok();
+            // Checksums may have been turned on while the volume was down here. The reconciler reports a failure.
+            if move_metadata()
+                && let Some((pool, bytes)) = room
+                && File::open(&location.path)
+                    .and_then(|mut file| file.seek(SeekFrom::End(0)))
+                    .is_ok_and(|it| it < bytes)
+                && pool.extend(&copy.disk, bytes).is_ok()
+            {
+                move_metadata();
+            }
+        });
         // If the disk is unusable, the attach reports why. It also waits for the lock that the check holds.
         let _ = tokio::time::timeout(RESIZE_CHECK_TIMEOUT, check).await;
     }

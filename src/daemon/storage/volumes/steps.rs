@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::checksums::NewDisk;
 use super::reconciler::VolumeTask;
 use super::{VolumeError, backlog, blocking, file_system, files, in_place, lock};
 use crate::cluster::catalog::{self, Disk, Source, Step, StepResult, StoppedDisk, Volume};
@@ -23,7 +24,7 @@ use crate::daemon::resources::running::RunningResource;
 use crate::daemon::settings;
 use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::{
-    Contents, HungPool, PoolStorage, RESPONSE_TIMEOUT, adopted_disk_bytes, disk_bytes,
+    Contents, HungPool, PoolStorage, RESPONSE_TIMEOUT, adopted_disk_bytes, disk_bytes, extended_bytes,
 };
 use crate::daemon::storage::snapshots;
 use crate::engine::has_abandoned_requests;
@@ -187,6 +188,7 @@ async fn build(
     let (node, name, states) = (Arc::clone(&task.node), task.name.clone(), task.manager()?.consensus().state());
     let is_multi_copy = state.catalog().volumes.get(&name).is_some_and(Volume::will_be_multi_copy);
     let slots = if is_multi_copy { MULTI_COPY_SLOTS } else { 1 };
+    let has_table = task.has_checksums(state);
     let mut download = match &source {
         Source::RemoteSnapshot { disk, .. } => Some(snapshots::Download::start(&node, &*task.manager()?, state, disk)?),
         _ => None,
@@ -212,26 +214,40 @@ async fn build(
                 download.write_to(pool, path, &progress)?;
             }
             pool.zero_rest(path, contents, total..size, &progress)?;
-            create_initial_md(path, size, generation, slots)?;
+            let table_end = Some(create_initial_md(path, size, generation, slots)?).filter(|_| has_table);
+            NewDisk { pool, path, size, table_end, progress: &progress }.add_checksums(&node, &source)?;
             crash_point("build:prepared");
             Ok(())
         };
-        let built = pool.build(disk, disk_bytes(size), contents, &progress, &mut prepare);
+        let built = pool.build(disk, disk_bytes(size, has_table), contents, &progress, &mut prepare);
         lock(&node.volumes.build_percents).remove(&name);
         built
     })
     .await
 }
 
-async fn extend(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, size: u64) -> Result<(), VolumeError> {
+/// Makes a disk of a pool large enough for `size` bytes of data, or checks that an adopted one is.
+pub(super) async fn extend(
+    task: &VolumeTask,
+    state: &Arc<ClusterState>,
+    disk: Disk,
+    size: u64,
+) -> Result<(), VolumeError> {
+    let has_table = task.has_checksums(state);
     if disk.pool.is_some() {
-        return in_pool(&task.node, state, disk, move |pool, disk| Ok(pool.extend(disk, disk_bytes(size))?)).await;
+        return in_pool(&task.node, state, disk, move |pool, disk| Ok(pool.extend(disk, disk_bytes(size, has_table))?))
+            .await;
     }
+    let has_table =
+        has_table && !state.catalog().volume(&task.name)?.options.contains_key(catalog::CHECKSUM_DISK_OPTION);
     blocking(move || {
-        let (path, needed) = (&disk.path, if disk.meta_disk.is_some() { size } else { adopted_disk_bytes(size) });
+        let (path, needed) = (&disk.path, adopted_disk_bytes(&disk, size, has_table));
         match File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0))) {
             Ok(bytes) if bytes >= needed => Ok(()),
-            Ok(bytes) => Err(VolumeError::AdoptedTooSmall { path: path.clone(), bytes, needed }),
+            Ok(bytes) => {
+                let needed = extended_bytes(bytes, needed).filter(|_| has_table).unwrap_or(needed);
+                Err(VolumeError::AdoptedTooSmall { path: path.clone(), bytes, needed })
+            }
             Err(error) => Err(VolumeError::ReadSize { path: path.clone(), error }),
         }
     })

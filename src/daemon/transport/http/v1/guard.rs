@@ -48,10 +48,11 @@ pub(super) fn check_values(request: &Request) -> Result<(), ApiError> {
     }
 }
 
-/// A handler is a shell command, and network writes to a mounted volume can replace the programs on it.
+/// A handler is a shell command, `checksum-disk` names a file to overwrite, and network writes to a mounted volume can
+/// replace the programs on it.
 fn check_option(name: &str) -> Result<(), ApiError> {
     require(
-        options::find(Section::Handlers, name).is_none() && name != NETWORK_WRITES,
+        options::find(Section::Handlers, name).is_none() && ![NETWORK_WRITES, "checksum-disk"].contains(&name),
         &format!("the option {name} cannot be set over HTTP; run the command on a node"),
     )
 }
@@ -67,6 +68,7 @@ mod tests {
     #[test]
     fn every_handler_is_refused() {
         assert!(options::section(Section::Handlers).all(|spec| check_option(spec.name).is_err()));
+        assert_eq!((check_option("checksum-disk").is_ok(), check_option("checksums").is_ok()), (false, true));
         assert_eq!((check_option("fence-peer").is_ok(), check_option("c-max-rate").is_ok()), (false, true));
     }
 }

@@ -1,0 +1,97 @@
+//! Gives a disk that was filled from a snapshot the snapshot's checksums, and checks its data against them.
+//!
+//! Invariants: entries are copied, never computed, so damage stays visible in the new disk. A disk without a table is
+//! not finished while it has a damaged block.
+
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::entries::ENTRIES_MAX;
+use super::healing;
+use super::part_reader::PartReader;
+use super::transfer::TransferError;
+use crate::checksums::{Entry, ZERO_CRC};
+use crate::cluster::catalog::{Disk, SAFETY_LEVEL};
+use crate::daemon::storage::node::Node;
+use crate::daemon::storage::pools::PoolError;
+use crate::engine::offline::{DiskImage, NewTable};
+use crate::model::units::BLOCK_BYTES;
+
+/// The checksums of a snapshot. All methods block.
+pub(in crate::daemon) struct SnapshotChecksums {
+    node: Arc<Node>,
+    /// A disk that identifies the snapshot.
+    part: Disk,
+    parts: PartReader,
+}
+
+/// A partial disk that has the data of a snapshot.
+pub(in crate::daemon) struct FilledDisk<'a> {
+    pub(in crate::daemon) path: &'a Path,
+    /// The size of its data. What exceeds the snapshot reads as zeroes.
+    pub(in crate::daemon) size: u64,
+    /// Whether it shares its blocks with the snapshot. With a table, they are then checked only when they are read.
+    pub(in crate::daemon) is_shared: bool,
+    pub(in crate::daemon) is_wanted: &'a dyn Fn() -> bool,
+}
+
+impl SnapshotChecksums {
+    /// Returns `None` if the snapshot to which `part` belongs was taken without checksums.
+    pub(in crate::daemon) fn of(node: &Arc<Node>, part: &Disk) -> Result<Option<Self>, TransferError> {
+        // Below that level no volume has checksums, and a member may not know the question.
+        if node.try_manager().is_some_and(|it| it.consensus().latest().required_level() < SAFETY_LEVEL) {
+            return Ok(None);
+        }
+        let mut parts = PartReader::new(node, part)?;
+        let has_table = !parts.entries(0..1)?.is_empty();
+        Ok(has_table.then(|| Self { node: Arc::clone(node), part: part.clone(), parts }))
+    }
+
+    /// Checks the disk, repairs it from any part, and writes its table if it is to have one.
+    pub(in crate::daemon) fn apply(
+        mut self,
+        disk: &FilledDisk<'_>,
+        table: Option<NewTable>,
+    ) -> Result<(), TransferError> {
+        let applied = DiskImage::open(disk.path, self.parts.size).and_then(|image| match table {
+            Some(table) => table.write_entries(&mut |blocks| self.checked_entries(disk, &image, blocks, true)),
+            None => (0..image.blocks())
+                .step_by(ENTRIES_MAX as usize)
+                .try_for_each(|first| self.checked_entries(disk, &image, first..first + ENTRIES_MAX, false).map(drop)),
+        });
+        let failed = |source| PoolError::Io { action: "write", path: disk.path.to_owned(), source }.into();
+        applied.map_err(|error| error.downcast::<TransferError>().unwrap_or_else(failed))
+    }
+
+    fn checked_entries(
+        &mut self,
+        disk: &FilledDisk<'_>,
+        image: &DiskImage,
+        blocks: Range<u64>,
+        has_table: bool,
+    ) -> io::Result<Vec<Entry>> {
+        if !(disk.is_wanted)() {
+            return Err(io::Error::other(TransferError::Cancelled));
+        }
+        let count_below = |end: u64| (end.clamp(blocks.start, blocks.end) - blocks.start) as usize;
+        let (first, count, mut entries) = (blocks.start, count_below(image.blocks()), Vec::new());
+        if count > 0 {
+            entries = self.parts.entries(first..first + count as u64).map_err(io::Error::other)?;
+            entries.resize(count, Entry::Unknown);
+        }
+        let damaged =
+            if count == 0 || disk.is_shared && has_table { Vec::new() } else { image.check(first, &entries)? };
+        if !damaged.is_empty() {
+            // This node's own part, if it has one, is the likely origin of the damage.
+            healing::heal(&self.node, &self.part, &damaged.iter().map(|it| it.block).collect::<Vec<_>>());
+            let left = image.repair(&damaged, &mut |range, expected| self.parts.find_block(range, expected))?;
+            if let Some(block) = left.first().filter(|_| !has_table) {
+                return Err(io::Error::other(TransferError::BadBlock { offset: block.offset() }));
+            }
+        }
+        entries.resize(count_below(disk.size.div_ceil(BLOCK_BYTES)), Entry::Sure(ZERO_CRC));
+        Ok(entries)
+    }
+}

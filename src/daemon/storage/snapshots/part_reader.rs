@@ -1,0 +1,122 @@
+//! Reads checksums and single blocks from the parts of a snapshot, for threads that may block.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, oneshot};
+
+use super::chunk::Chunk;
+use super::entries::{self, ENTRIES_MAX};
+use super::fetch::{Fetcher, READ_ATTEMPTS, READ_RETRY_DELAY, Source};
+use super::transfer::{TransferError, ready_part, snapshots_of};
+use crate::checksums::{Entry, block_crc};
+use crate::cluster::catalog::{Disk, DiskId};
+use crate::daemon::storage::node::Node;
+use crate::engine::offline::DiskImage;
+use crate::io::task::{spawn, spawn_blocking};
+use crate::manager::consensus::MemberCall;
+
+/// The online parts of one snapshot, best first.
+pub(super) struct PartReader {
+    fetcher: Arc<Fetcher>,
+    runtime: Handle,
+    /// The size of the snapshot.
+    pub(super) size: u64,
+    parts: Vec<Part>,
+}
+
+struct Part {
+    source: Arc<Mutex<Source>>,
+    /// The chunk that was read last. Damaged blocks are often neighbours.
+    chunk: Option<Chunk>,
+    /// The number of reads in a row that have failed.
+    failures: usize,
+}
+
+impl PartReader {
+    /// Finds the parts of the snapshot to which `disk` belongs. The thread must have entered the runtime.
+    pub(super) fn new(node: &Arc<Node>, disk: &Disk) -> Result<Self, TransferError> {
+        let manager = node.try_manager().ok_or(TransferError::Cancelled)?;
+        let state = manager.consensus().latest();
+        let mut snapshots = snapshots_of(&state, &disk.volume);
+        let snapshot =
+            snapshots.find(|it| it.disks().any(|(_, it)| it.id == disk.id)).ok_or(TransferError::NoSource)?;
+        let fetcher = Arc::new(Fetcher { node: Arc::clone(node), volume: disk.volume.clone() });
+        let sources = fetcher.sources(&manager, &state, snapshot).into_iter();
+        let parts = sources.map(|source| Part { source: Arc::new(Mutex::new(source)), chunk: None, failures: 0 });
+        Ok(Self { fetcher, runtime: Handle::current(), size: snapshot.size, parts: parts.collect() })
+    }
+
+    /// Returns the entries of the first part that replies. They are empty if that part has no table.
+    pub(super) fn entries(&mut self, blocks: Range<u64>) -> Result<Vec<Entry>, TransferError> {
+        let mut failure = TransferError::NoSource;
+        for _ in 0..READ_ATTEMPTS * self.parts.len() {
+            let (fetcher, source, blocks) =
+                (Arc::clone(&self.fetcher), Arc::clone(&self.parts[0].source), blocks.clone());
+            match wait(&self.runtime, async move { fetcher.read_entries(&mut *source.lock().await, blocks).await }) {
+                Ok(entries) => return Ok(entries),
+                Err(TransferError::Cancelled) => return Err(TransferError::Cancelled),
+                Err(error) => failure = error,
+            }
+            self.parts.rotate_left(1);
+            std::thread::sleep(READ_RETRY_DELAY);
+        }
+        Err(failure)
+    }
+
+    /// Returns the block in this byte range from any part in which it has the checksum `expected`.
+    pub(super) fn find_block(&mut self, range: Range<u64>, expected: u32) -> Option<Vec<u8>> {
+        // A part that hangs must not cost its timeout for every block.
+        for part in self.parts.iter_mut().filter(|part| part.failures < 2) {
+            if part.chunk.as_ref().and_then(|chunk| chunk.bytes(&range)).is_none() {
+                let (fetcher, source) = (Arc::clone(&self.fetcher), Arc::clone(&part.source));
+                let (offset, size) = (range.start, self.size);
+                let read = async move { fetcher.read(&mut *source.lock().await, offset, size).await };
+                part.chunk = wait(&self.runtime, read).ok();
+                part.failures = if part.chunk.is_some() { 0 } else { part.failures + 1 };
+            }
+            let data = part.chunk.as_ref().and_then(|chunk| chunk.bytes(&range));
+            if let Some(data) = data.filter(|data| block_crc(data) == expected) {
+                return Some(data);
+            }
+        }
+        None
+    }
+}
+
+/// Runs `work` as a task, and blocks until it ends. Unlike `block_on`, it returns if the runtime shuts down.
+fn wait<T: Send + 'static>(
+    runtime: &Handle,
+    work: impl Future<Output = Result<T, TransferError>> + Send + 'static,
+) -> Result<T, TransferError> {
+    let ((sender, result), _context) = (oneshot::channel(), runtime.enter());
+    spawn(async move { drop(sender.send(work.await)) });
+    result.blocking_recv().unwrap_or(Err(TransferError::Cancelled))
+}
+
+/// Replies to another node's `Checksums`.
+pub(super) fn serve(node: Arc<Node>, volume: String, disk: DiskId, blocks: Range<u64>, call: MemberCall) {
+    spawn_blocking(move || match local_entries(&node, &volume, disk, blocks.clone()) {
+        Ok(found) => call.answer(entries::encode(blocks.start, &found)),
+        Err(error) => call.refuse(error.to_string()),
+    });
+}
+
+/// Reads entries of a ready part on this node. It blocks.
+pub(super) fn local_entries(
+    node: &Node,
+    volume: &str,
+    disk: DiskId,
+    blocks: Range<u64>,
+) -> Result<Vec<Entry>, TransferError> {
+    let (disk, size) = ready_part(node, volume, disk)?;
+    let read = DiskImage::open(Path::new(&disk.path), size).and_then(|mut image| {
+        if blocks.is_empty() || blocks.end - blocks.start > ENTRIES_MAX {
+            return Err(std::io::ErrorKind::InvalidInput.into());
+        }
+        if image.has_table() { image.entries(blocks) } else { Ok(Vec::new()) }
+    });
+    read.map_err(|source| TransferError::Read { path: disk.path, source })
+}

@@ -1,0 +1,170 @@
+//! Checks this node's snapshot parts against their checksums, one at a time, at the `scrub-interval` of their volumes.
+//!
+//! A part is open only during a step, so a scrub delays its removal by one step at most.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::exports::ready_parts;
+use super::part::BusyMark;
+use super::transfer::{TransferError, ready_part};
+use super::{healing, scrub_records};
+use crate::cluster::catalog::{self, Disk, DiskId};
+use crate::cluster::state::ClusterState;
+use crate::config::ChecksumConfig;
+use crate::daemon::storage::node::Node;
+use crate::engine::offline::DiskImage;
+use crate::io::clock;
+use crate::io::task::spawn_blocking;
+use crate::manager::Manager;
+use crate::model::units::BLOCK_BYTES;
+
+/// The blocks of one step: 32 MiB.
+const STEP_BLOCKS: u64 = 8192;
+
+/// Without `scrub-rate`, the pause after a step is this many times as long as the step. A busy disk thus slows the scrub.
+const PAUSE_FACTOR: u32 = 4;
+
+/// How long the other parts wait for a step, whose pool may hang.
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long one part is scrubbed before its position is saved and the catalog is read again.
+const TURN_TIME: Duration = Duration::from_secs(30);
+
+/// The pause before a part that has failed, or that has bad blocks, is tried again.
+const RETRY_DELAY: Duration = Duration::from_secs(3600);
+
+/// The shortest time between two searches for work while there is none.
+const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+struct Scrubber {
+    /// When a step has last failed, by part.
+    failed: BTreeMap<DiskId, Instant>,
+    /// When the bad blocks of a part were last tried, and the nodes that were online with the snapshot then.
+    tried: BTreeMap<DiskId, (Instant, Vec<String>)>,
+}
+
+/// Runs until the manager ends.
+pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
+    let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
+    let Some(loading) = node.upgrade() else { return };
+    let _ = spawn_blocking(move || scrub_records::load(&loading)).await;
+    let (mut scrubber, mut ending) = (Scrubber::default(), states.clone());
+    let work = async {
+        while let Some(node) = node.upgrade() {
+            let state = Arc::clone(&states.borrow_and_update());
+            let pause = scrubber.run_once(&node, &state).await;
+            drop((node, state));
+            if !pause.is_zero() {
+                let _ = timeout(pause, states.changed()).await;
+                sleep(SEARCH_INTERVAL_MIN).await;
+            }
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        () = async { while ending.changed().await.is_ok() {} } => {}
+    }
+}
+
+impl Scrubber {
+    /// Gives each part that has work one turn. Returns the time until more is due.
+    async fn run_once(&mut self, node: &Arc<Node>, state: &ClusterState) -> Duration {
+        self.failed.retain(|_, at| at.elapsed() < RETRY_DELAY);
+        self.tried.retain(|_, (at, _)| at.elapsed() < RETRY_DELAY);
+        let mut pause = RETRY_DELAY;
+        for (name, volume) in state.catalog().volumes.iter().filter(|(_, it)| !it.snapshots.is_empty()) {
+            let options =
+                ChecksumConfig::parse(|option| volume.options.get(&["disk", option].join(".")).map(String::as_str));
+            for (_, snapshot, disk) in Vec::from_iter(ready_parts(state, name, node.name())) {
+                let record = scrub_records::of(node, disk.id);
+                if !record.bad.is_empty() {
+                    let online = snapshot.parts.keys().filter(|it| catalog::is_online(state, it)).cloned().collect();
+                    self.retry_bad_blocks(node, disk, record.bad.iter().copied().collect(), online).await;
+                }
+                let Some(interval) = options.scrub_interval.filter(|_| !self.failed.contains_key(&disk.id)) else {
+                    continue;
+                };
+                let due_in = record.due_in(snapshot.at.0, interval.as_secs(), clock::time_of_day().as_secs());
+                pause = pause.min(Duration::from_secs(due_in));
+                if due_in == 0 && scrub_for_a_turn(node, disk, options.scrub_rate).await.is_none() {
+                    self.failed.insert(disk.id, Instant::now());
+                }
+            }
+        }
+        pause
+    }
+
+    async fn retry_bad_blocks(&mut self, node: &Arc<Node>, disk: &Disk, bad: Vec<u64>, online: Vec<String>) {
+        if self.tried.get(&disk.id).is_none_or(|(_, before)| *before != online) {
+            self.tried.insert(disk.id, (Instant::now(), online));
+            on_part(node, disk, move |node, disk| healing::heal(node, disk, &bad)).await;
+        }
+    }
+}
+
+/// Returns `None` if a step has failed.
+async fn scrub_for_a_turn(node: &Arc<Node>, disk: &Disk, rate: Option<u64>) -> Option<()> {
+    let (turn, mut is_finished) = (Instant::now(), false);
+    while !is_finished && turn.elapsed() < TURN_TIME {
+        let began = Instant::now();
+        // With a rate, a step takes a second at most.
+        let blocks = rate.map_or(STEP_BLOCKS, |rate| (rate / BLOCK_BYTES).clamp(1, STEP_BLOCKS));
+        is_finished = match on_part(node, disk, move |node, disk| step(node, disk, blocks)).await? {
+            Ok(is_finished) => is_finished,
+            Err(TransferError::NoPart | TransferError::Cancelled) => return None,
+            Err(error) => {
+                tracing::warn!(resource = disk.volume, "cannot scrub a snapshot: {error}");
+                return None;
+            }
+        };
+        let allowed = rate.map(|rate| Duration::from_millis(blocks * BLOCK_BYTES * 1000 / rate));
+        sleep(allowed.map_or(began.elapsed() * PAUSE_FACTOR, |time| time.saturating_sub(began.elapsed()))).await;
+    }
+    let node = Arc::clone(node);
+    spawn_blocking(move || scrub_records::save(&node)).await.ok()
+}
+
+/// Runs blocking work while the part cannot be removed. Returns `None` if this or earlier work on it hangs.
+async fn on_part<T: Send + 'static>(
+    node: &Arc<Node>,
+    disk: &Disk,
+    work: impl FnOnce(&Arc<Node>, &Disk) -> T + Send + 'static,
+) -> Option<T> {
+    // The task that has built the part keeps its mark for a moment after the part is ready.
+    if super::is_busy(node, disk.id) {
+        sleep(SEARCH_INTERVAL_MIN).await;
+    }
+    let ((busy, ..), node, disk) = (BusyMark::set(node, disk.id)?, Arc::clone(node), disk.clone());
+    let task = spawn_blocking(move || {
+        let _busy = busy;
+        work(&node, &disk)
+    });
+    timeout(STEP_TIMEOUT, task).await.ok()?.ok()
+}
+
+/// Checks and heals the next `blocks` of a part. Returns whether the scrub has finished. It blocks.
+fn step(node: &Arc<Node>, disk: &Disk, blocks: u64) -> Result<bool, TransferError> {
+    let (_, size) = ready_part(node, &disk.volume, disk.id)?;
+    let failed = |source| TransferError::Read { path: disk.path.clone(), source };
+    let mut image = DiskImage::open(Path::new(&disk.path), size).map_err(failed)?;
+    let first = scrub_records::of(node, disk.id).position.min(image.blocks());
+    let end = image.blocks().min(first + blocks);
+    if image.has_table() {
+        let damaged = image.entries(first..end).and_then(|entries| image.check(first, &entries)).map_err(failed)?;
+        if !damaged.is_empty() {
+            healing::heal(node, disk, &damaged.iter().map(|it| it.block).collect::<Vec<_>>());
+        }
+    }
+    let is_finished = !image.has_table() || end == image.blocks();
+    scrub_records::change(node, disk.id, |record| match is_finished {
+        true => record.on_scrubbed(clock::time_of_day().as_secs()),
+        false => record.position = end,
+    });
+    Ok(is_finished)
+}

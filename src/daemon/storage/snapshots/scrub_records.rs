@@ -1,0 +1,159 @@
+//! What this node knows about the condition of its snapshot parts, and the file that keeps it over a restart.
+//!
+//! Without the file, scrubs start again and find the bad blocks again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+
+use serde::{Deserialize, Serialize};
+
+use super::exports::ready_parts;
+use super::lock;
+use crate::cluster::catalog::DiskId;
+use crate::cluster::state::ClusterState;
+use crate::daemon::storage::node::Node;
+use crate::model::units::BLOCK_BYTES;
+use crate::watch::checksums::SnapshotDamage;
+
+/// The file in the state directory.
+const FILE: &str = "snapshot-scrubs.json";
+
+/// The most bad blocks that are remembered for one part. The next scrub finds the others.
+const BAD_BLOCKS_MAX: usize = 4096;
+
+/// The records by the id of the disk.
+#[derive(Debug, Default)]
+pub(super) struct ScrubRecords {
+    records: Mutex<BTreeMap<String, ScrubRecord>>,
+    /// What the file has. The lock is held while the file is written.
+    saved: Mutex<BTreeMap<String, ScrubRecord>>,
+}
+
+/// The condition of one part.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(super) struct ScrubRecord {
+    /// The block at which the running scrub continues. It is 0 between scrubs.
+    pub(super) position: u64,
+    /// When the last scrub ended, in seconds since 1970.
+    pub(super) scrubbed_at: Option<u64>,
+    /// The damaged blocks that no other part could heal.
+    pub(super) bad: BTreeSet<u64>,
+    healed: u64,
+    /// Whether the timeline has an event about healed blocks since the last scrub.
+    #[serde(skip)]
+    has_reported_healing: bool,
+}
+
+/// What a check has found that the timeline does not have yet.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct News {
+    pub(super) has_first_healed: bool,
+    pub(super) has_first_bad: bool,
+}
+
+impl ScrubRecord {
+    /// Records that of the blocks `checked`, so many were healed, and those in `bad` are still damaged.
+    pub(super) fn on_checked(&mut self, checked: &[u64], bad: &[u64], healed: u64) -> News {
+        let news = News {
+            has_first_healed: healed > 0 && !std::mem::replace(&mut self.has_reported_healing, true),
+            has_first_bad: self.bad.is_empty() && !bad.is_empty(),
+        };
+        checked.iter().for_each(|block| _ = self.bad.remove(block));
+        self.bad.extend(bad.iter().take(BAD_BLOCKS_MAX.saturating_sub(self.bad.len())));
+        self.healed += healed;
+        news
+    }
+
+    pub(super) fn on_scrubbed(&mut self, now: u64) {
+        (self.position, self.scrubbed_at, self.has_reported_healing) = (0, Some(now), false);
+    }
+
+    /// The seconds until a snapshot that was taken at `taken_at` needs scrubbing.
+    pub(super) fn due_in(&self, taken_at: u64, interval: u64, now: u64) -> u64 {
+        // A time far in the future comes from a wrong clock, and must not prevent all scrubs.
+        let age = self.scrubbed_at.unwrap_or(taken_at).abs_diff(now);
+        if self.position > 0 { 0 } else { interval.saturating_sub(age) }
+    }
+}
+
+pub(super) fn of(node: &Node, disk: DiskId) -> ScrubRecord {
+    lock(&node.snapshots.scrubs.records).get(&disk.to_string()).cloned().unwrap_or_default()
+}
+
+pub(super) fn change<T>(node: &Node, disk: DiskId, change: impl FnOnce(&mut ScrubRecord) -> T) -> T {
+    change(lock(&node.snapshots.scrubs.records).entry(disk.to_string()).or_default())
+}
+
+/// Adds the records of the file to those in memory. It blocks.
+pub(super) fn load(node: &Node) {
+    let mut saved = lock(&node.snapshots.scrubs.saved);
+    *saved =
+        serde_json::from_slice(&std::fs::read(node.state_dir().join(FILE)).unwrap_or_default()).unwrap_or_default();
+    let mut records = lock(&node.snapshots.scrubs.records);
+    for (disk, record) in saved.iter() {
+        records.entry(disk.clone()).or_insert_with(|| record.clone());
+    }
+}
+
+/// Forgets the disks that are gone, and writes the file if it has changed. It blocks.
+pub(super) fn save(node: &Node) {
+    let mut saved = lock(&node.snapshots.scrubs.saved);
+    if let Some(state) = node.try_manager().and_then(|manager| manager.current_state()) {
+        let disks: BTreeSet<String> = state.catalog().disks().map(|(_, disk)| disk.id.to_string()).collect();
+        lock(&node.snapshots.scrubs.records).retain(|disk, _| disks.contains(disk));
+    }
+    let (path, records) = (node.state_dir().join(FILE), lock(&node.snapshots.scrubs.records).clone());
+    if records != *saved {
+        match crate::io::files::replace(&path, &serde_json::to_vec(&records).expect("all keys are text")) {
+            Ok(()) => *saved = records,
+            Err(error) => tracing::warn!("cannot write {}: {error}", path.display()),
+        }
+    }
+}
+
+/// This node's parts in which damage was found.
+pub(in crate::daemon) fn damaged_snapshots(node: &Node, state: &ClusterState) -> Vec<SnapshotDamage> {
+    let records = lock(&node.snapshots.scrubs.records);
+    let parts = state.catalog().volumes.keys().flat_map(|volume| ready_parts(state, volume, node.name()));
+    let damaged = parts.filter_map(|(name, _, disk)| {
+        let record = records.get(&disk.id.to_string()).filter(|it| it.healed > 0 || !it.bad.is_empty())?;
+        Some(SnapshotDamage {
+            volume: disk.volume.clone(),
+            snapshot: name.clone(),
+            healed_blocks: record.healed,
+            bad_blocks: record.bad.len() as u64,
+            first_bad_offset: record.bad.first().map(|block| block * BLOCK_BYTES),
+        })
+    });
+    damaged.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_record_continues_its_scrub() {
+        let stored = include_str!("../../../../tests/compat/fixtures/snapshot-scrubs.json").trim();
+        let records: BTreeMap<String, ScrubRecord> = serde_json::from_str(stored).unwrap();
+        assert_eq!(serde_json::to_string(&records).unwrap(), stored);
+        assert_eq!(records[&DiskId(7).to_string()].due_in(0, u64::MAX, 0), 0);
+    }
+
+    #[test]
+    fn scrub_is_due_one_interval_after_the_last_and_after_a_wrong_clock() {
+        let mut record = ScrubRecord::default();
+        assert_eq!([1000, 1099, 1100, 0].map(|now| record.due_in(1000, 100, now)), [100, 1, 0, 0]);
+        record.on_scrubbed(1200);
+        assert_eq!(record.due_in(1000, 100, 1210), 90);
+    }
+
+    #[test]
+    fn only_the_first_finding_is_news_and_a_healed_block_is_no_longer_bad() {
+        let mut record = ScrubRecord::default();
+        assert_eq!(record.on_checked(&[1, 2, 3], &[2, 3], 1), News { has_first_healed: true, has_first_bad: true });
+        assert_eq!(record.on_checked(&[2, 4], &[4], 1), News { has_first_healed: false, has_first_bad: false });
+        assert_eq!((record.healed, record.bad), (2, BTreeSet::from([3, 4])));
+    }
+}

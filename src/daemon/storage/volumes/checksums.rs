@@ -1,0 +1,77 @@
+//! Gives the disks of a volume their checksum tables: a new disk while it is built, and an existing one by making room.
+//!
+//! Turning checksums on is no operation of the catalog. The copies need not agree, so each node converts its own disk.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::VolumeError;
+use super::reconciler::VolumeTask;
+use super::steps::{self, Unfinished};
+use crate::cluster::catalog::Source;
+use crate::cluster::state::ClusterState;
+use crate::daemon::storage::node::Node;
+use crate::daemon::storage::pools::{Contents, PoolError, PoolStorage};
+use crate::daemon::storage::snapshots::{FilledDisk, SnapshotChecksums};
+use crate::engine::offline::NewTable;
+use crate::model::state::DiskState;
+
+/// How long the other steps of a volume wait for its resource to reply.
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A partial disk that has its data and its metadata.
+pub(super) struct NewDisk<'a> {
+    pub(super) pool: &'a PoolStorage,
+    pub(super) path: &'a Path,
+    pub(super) size: u64,
+    /// Where the checksum table ends, if the disk is to have one.
+    pub(super) table_end: Option<u64>,
+    /// Receives the number of bytes written, and cancels the build by returning false.
+    pub(super) progress: &'a dyn Fn(u64) -> bool,
+}
+
+impl NewDisk<'_> {
+    /// Checks the data of a snapshot, and writes the table. Without known checksums, the first attach starts one. It blocks.
+    pub(super) fn add_checksums(&self, node: &Arc<Node>, source: &Source) -> Result<(), VolumeError> {
+        let Self { pool, path, size, table_end, progress } = *self;
+        let failed = |error: io::Error| VolumeError::Write { path: path.to_owned(), error };
+        let table = table_end.map(|end| NewTable::plan(path, size, Some(end))).transpose().map_err(failed)?;
+        if let Source::Snapshot { disk: part, .. } | Source::RemoteSnapshot { disk: part, .. } = source {
+            let Some(checksums) = SnapshotChecksums::of(node, part)? else { return Ok(()) };
+            let is_shared = matches!(source, Source::Snapshot { .. }) && pool.shares_blocks_with(part)?;
+            return Ok(checksums.apply(&FilledDisk { path, size, is_shared, is_wanted: &|| progress(size) }, table)?);
+        }
+        let Some(table) = table else { return Ok(()) };
+        let usage = pool.usage()?;
+        if usage.reads_zeroes {
+            let all = table.anchor().offset;
+            table.write_blank(all).map_err(failed)?;
+        } else if usage.is_thin && *source == Source::Blank {
+            // In a thin pool that skips zeroing, the first write to a chunk changes the other blocks of that chunk.
+            pool.zero_rest(path, Contents::Blank, 0..size, progress)?;
+            table.write_blank(size).map_err(failed)?;
+        }
+        Ok(())
+    }
+}
+
+/// Extends an attached disk that should have a table and has none. The replica starts it when it next gets its options.
+pub(super) async fn make_room(task: &VolumeTask, state: &Arc<ClusterState>) -> Result<(), Unfinished> {
+    let volume = state.catalog().volumes.get(&task.name).filter(|it| it.has_checksums() && it.operation.is_none());
+    let copy = volume.and_then(|volume| volume.copies.get(task.node.name()));
+    let (Some(volume), Some(copy), Some(running)) = (volume, copy, task.node.find(&task.name)) else { return Ok(()) };
+    let reply = timeout(INSPECTION_TIMEOUT, running.inspect()).await.map_err(|_| Unfinished::Waiting)?;
+    let Ok(found) = reply else { return Ok(()) };
+    let is_attached = found.status.volumes.iter().any(|it| it.disk > DiskState::Failed);
+    if !is_attached || !found.checksums.is_empty() || !volume.may_run_on(task.node.name()) {
+        return Ok(());
+    }
+    steps::require_responsive_pool(&task.node, state, &copy.disk).await.map_err(PoolError::from)?;
+    let extended = steps::extend(task, state, copy.disk.clone(), volume.size).await;
+    extended.map_err(|error| VolumeError::NoRoomForChecksums { error: Box::new(error) })?;
+    Err(Unfinished::Waiting)
+}
