@@ -1,10 +1,14 @@
-//! Runs the commands of `docs/guide/copies.md` while PostgreSQL commits rows on the volume.
+//! Runs the commands of `docs/guide/copies.md` while PostgreSQL commits rows on the volume, and damages its disks.
 
 use crate::doc_cluster::{commands, section};
+use crate::harness::disks::{read_at, write_at};
 use crate::harness::tools::find;
 use crate::harness::wait::{LONG, until};
 use crate::pause;
 use crate::volume_file_systems::Machines;
+use crate::volume_lab::{Rules, items, under_both_rules};
+use serde_json::Value;
+use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -68,3 +72,45 @@ fn postgresql_keeps_every_row_through_add_replace_remove_and_a_change_of_site() 
     lost.retain(|number| !rows.lines().any(|row| row == number));
     assert!(lost.is_empty(), "these rows were committed, and are lost: {lost:?}");
 }
+
+fn postgresql_passes_amcheck_after_1000_blocks_were_damaged(rules: Rules) {
+    find("psql");
+    let (cluster, copies) = (Machines::new(), if rules == Rules::Pair { 2 } else { 3 });
+    cluster.sh(0, &format!("shimai volume create data --size 96M --copies {copies} --mount /srv/data --fs ext4"));
+    let as_postgres =
+        |line: &str| cluster.sh(cluster.mounted(), &format!("cd /; runuser -u postgres -- {PROGRAMS}/{line}"));
+    let control = |verb: &str| {
+        as_postgres(&format!("pg_ctl {verb} -t 600 -D /srv/data/main -l /srv/data/main/log -o '-c listen_addresses='"))
+    };
+    cluster.sh(cluster.mounted(), "install -d -o postgres -m 700 /srv/data/main");
+    as_postgres("initdb --no-sync --data-checksums --wal-segsize 1 -D /srv/data/main");
+    control("start");
+    as_postgres(
+        "psql -Xc 'CREATE TABLE t AS SELECT n, md5(n::text) FROM generate_series(1, 50000) n; CREATE INDEX ON t (md5)'",
+    );
+    control("stop");
+    // The unmount drops the page cache.
+    cluster.sh(0, "shimai resource disable data-mount --wait");
+
+    let show = || serde_json::from_str::<Value>(&cluster.sh(0, "shimai volume show data --json")).unwrap();
+    let view = show();
+    let disks: Vec<&Path> = items(&view["copies"]).map(|copy| Path::new(copy["path"].as_str().unwrap())).collect();
+    let used: Vec<u64> = (0..96 << 20).step_by(4096).filter(|at| read_at(disks[0], *at, 4096) != [0; 4096]).collect();
+    for (index, offset) in used.iter().step_by(used.len() / 1000).take(1000).enumerate() {
+        // Of three copies, the two damaged ones are equal, and have the majority.
+        (1..copies).for_each(|other| write_at(disks[(index + other) % copies], *offset, &[0xab; 512]));
+    }
+    cluster.sh(0, "shimai resource enable data-mount --wait");
+    control("start");
+    as_postgres("pg_amcheck --all --install-missing --heapallindexed");
+    assert_eq!(as_postgres("psql -XAtc 'SELECT count(*) FROM t WHERE md5 = md5(n::text)'").trim(), "50000");
+    control("stop");
+    as_postgres("pg_checksums --check -D /srv/data/main");
+    cluster.sh(0, "shimai verify --wait data");
+    let view = show();
+    let total = |key: &str| items(&view["copies"]).map(|copy| copy["checksums"][key].as_u64().unwrap()).sum::<u64>();
+    // Some damaged blocks were overwritten before anything read them.
+    assert!(total("healed-blocks") > 500 && total("bad-blocks") == 0, "{view}");
+}
+
+under_both_rules!(postgresql_passes_amcheck_after_1000_blocks_were_damaged);

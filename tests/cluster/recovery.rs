@@ -1,4 +1,6 @@
 //! Getting data back on catalog volumes: repair, undo snapshots, backup chains and restored disk images.
+//!
+//! The tests of `repair` turn the checksums off, which would heal their damage.
 
 use crate::harness::disks::{read_at, write_at};
 use crate::harness::wait::until;
@@ -27,7 +29,7 @@ fn undo_byte(lab: &VolumeLab, side: usize) -> u8 {
 
 fn repair_from_a_named_copy_saves_what_it_overwrites(rules: Rules) {
     let lab = VolumeLab::under(rules);
-    let primary = create(&lab, "--nodes alpha,bravo");
+    let primary = create(&lab, "--nodes alpha,bravo checksums=off");
     write_at(&disk(&lab, primary), 0, &[0xab; 512]);
     lab.refused(primary, "verify --wait data");
     let listed = lab.ok(primary, "differences data");
@@ -43,7 +45,7 @@ fn repair_from_a_named_copy_saves_what_it_overwrites(rules: Rules) {
 
 fn findings_outlast_a_restart_of_every_copy(rules: Rules) {
     let lab = VolumeLab::under(rules);
-    let primary = create(&lab, "--nodes alpha,bravo");
+    let primary = create(&lab, "--nodes alpha,bravo checksums=off");
     write_at(&disk(&lab, 1 - primary), 0, &[0xab; 512]);
     lab.refused(primary, "verify --wait data");
     lab.ok(2, "resource disable data-clone --wait");
@@ -79,7 +81,7 @@ under_both_rules!(
 #[test]
 fn findings_outlast_the_primary_and_one_copy_can_overrule_the_majority() {
     let lab = VolumeLab::new();
-    let first = create(&lab, "--copies 3");
+    let first = create(&lab, "--copies 3 checksums=off");
     let (second, good) = ((first + 1) % 3, (first + 2) % 3);
     [first, second].into_iter().for_each(|side| write_at(&disk(&lab, side), 0, &[0xab; 512]));
     let outvoted = format!("the copy on {} is outvoted", NAMES[good]);

@@ -99,7 +99,9 @@ fn backup_schedule_runs_on_one_copy_and_moves_when_that_fails(rules: Rules) {
 }
 
 fn verify_schedule_fails_when_the_copies_differ(rules: Rules) {
-    let (lab, primary) = lab_with_volume(rules);
+    let lab = VolumeLab::under(rules);
+    // With checksums, the verify would heal the difference.
+    let (primary, _) = crate::checksums::create(&lab, "--size 2M checksums=off");
     lab.ok(2, "schedule create data verify --every 1s");
     wait_for_volume(&lab, "a verify succeeds", |volume| schedule(volume, "verify")["last-success"].is_u64());
     write_at(&lab.copies("data")[1 - primary], 8192, &[1; 4096]);
@@ -273,7 +275,7 @@ fn backup_to_a_hung_target_fails_while_the_other_schedules_continue() {
 #[test]
 fn member_without_a_copy_forwards_verify_repair_and_backup_to_the_primary() {
     let lab = VolumeLab::with_nodes(4);
-    lab.ok(0, "volume create data --size 2M --nodes alpha,bravo,charlie");
+    lab.ok(0, "volume create data --size 2M --nodes alpha,bravo,charlie checksums=off");
     lab.wait_until_idle();
     lab.fill("data", 7);
     let primary = lab.primary("data");

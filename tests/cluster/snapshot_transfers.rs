@@ -30,7 +30,7 @@ fn wait_for_parts(lab: &VolumeLab, nodes: &str) {
 }
 
 /// The finished disks in a directory that are not copies of the volume.
-fn parts_in(lab: &VolumeLab, directory: &Path) -> Vec<PathBuf> {
+pub(crate) fn parts_in(lab: &VolumeLab, directory: &Path) -> Vec<PathBuf> {
     let (copies, files) = (lab.copies("data"), fs::read_dir(directory).unwrap().map(|it| it.unwrap().path()));
     files.filter(|path| path.extension().is_some_and(|it| it == "img") && !copies.contains(path)).collect()
 }
@@ -110,7 +110,7 @@ fn missing_part_is_copied_again_although_its_node_is_killed_during_the_transfer(
     wait_for_parts(&lab, "alpha bravo");
     lab.wait_until_idle();
     let [old, new] = [0, 1].map(|side| fs::read(&parts_in(&lab, &lab.pool_directory(side))[0]).unwrap());
-    assert!(old[..8 << 20] == new && lab.pool_files(1).len() == 2);
+    assert!(old[..8 << 20] == new[..8 << 20] && lab.pool_files(1).len() == 2);
     assert!(lab.ok(0, "timeline -1").contains("snapshot one of data lost on bravo"));
 }
 

@@ -10,6 +10,7 @@
 #[rustfmt::skip]
 mod api;
 mod catalog;
+mod checksums;
 mod client;
 mod cluster_store;
 mod commands;

@@ -116,6 +116,7 @@ const GROUPS: &[Group] = &[
         steps: &["cluster"],
         packages: &[
             ("lvm2", &["/usr/sbin/lvm", "/sbin/lvm"]),
+            ("cryptsetup-bin", &["/usr/sbin/cryptsetup", "/sbin/cryptsetup"]),
             ("btrfs-progs", &["/usr/sbin/mkfs.btrfs", "/sbin/mkfs.btrfs"]),
             ("snmp", &["/usr/bin/snmptrap"]),
             ("snmptrapd", &["/usr/sbin/snmptrapd"]),

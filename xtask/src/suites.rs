@@ -11,7 +11,7 @@ use crate::run::{Scope, with_defaults};
 use crate::steps::{cargo_release, output};
 use crate::tiers::{SKIP_DEVICES, SKIP_UNITS, SKIP_WORKLOADS};
 
-/// This test takes about two minutes beside others. `full cluster` runs it.
+/// These tests take up to two minutes beside others. `full cluster` runs them.
 const SKIP_COPY_DATABASE: &str = "--skip=copy_database::";
 
 /// Each of these builds a database and two clusters. `full cluster` runs them.
@@ -91,6 +91,7 @@ pub(crate) const CLUSTER: Suite = Suite {
     ],
     environment: &[("RUST_TEST_THREADS", "6")],
     smoke: &[
+        "checksums::read_heals_a_damaged_block_and_fails_only_if_no_copy_has_it::pair",
         "copies::three_copies_fail_over_and_an_absent_copy_returns_by_its_bitmap",
         "copy_commands::pair_gains_moves_and_loses_a_copy_under_load_and_becomes_a_pair_again",
         "copy_commands::three_copies_are_grown_rolled_back_cloned_and_repaired",

@@ -172,6 +172,14 @@ fn zeroed_ranges_stay_zeroes_on_thin_volumes_that_cannot_discard() {
     on_thin_pool(&["ignored_discards", "skipped_zeroing", "external_origin"]);
 }
 
+#[test]
+fn damaged_block_is_healed_in_a_thin_snapshot_and_between_two_layers_of_luks() {
+    let modules = ["dm-thin-pool", "dm-snapshot", "dm-crypt", "ecb", "xts", "algif_skcipher"];
+    let image = Image::with_modules(&modules).with_program("lvm").with_program("cryptsetup");
+    let guest = Guest::boot_image(FAST_COUNTED_TIME, &image, "thin".into());
+    ["damaged_snapshot", "encrypted"].iter().for_each(|step| guest.step(step));
+}
+
 /// The tests that `cargo xtask test` always runs.
 mod smoke {
     use super::{Guest, on_thin_pool};

@@ -1,0 +1,85 @@
+//! Damaged blocks in snapshots: exports, the scrub, clones, rollbacks and transfers.
+
+use crate::checksums::{assert_only_unreadable, create, damage, wait_until_healed};
+use crate::harness::disks::read_at;
+use crate::snapshot_transfers::parts_in;
+use crate::volume_lab::{Rules, VolumeLab, under_both_rules};
+use std::path::{Path, PathBuf};
+
+fn part(lab: &VolumeLab, side: usize) -> PathBuf {
+    parts_in(lab, &lab.pool_directory(side)).remove(0)
+}
+
+fn assert_intact(disk: &Path) {
+    assert!(read_at(disk, 0, 1 << 20) == vec![7; 1 << 20], "{} is damaged", disk.display());
+}
+
+fn snapshot_heals_from_its_other_part_for_an_export_a_clone_and_a_rollback(rules: Rules) {
+    let lab = VolumeLab::under(rules);
+    let (_, disks) = create(&lab, "--size 4M");
+    (0..2).for_each(|side| damage(&disks[side], side as u64));
+    lab.ok(2, "snapshot create data one");
+    lab.fill("data", 8);
+    let parts = [0, 1].map(|side| part(&lab, side));
+    let damage_both = || (0..2).for_each(|side| damage(&parts[side], 10 + side as u64));
+    damage_both();
+    for (side, part) in parts.iter().enumerate() {
+        assert!(lab.open(side, "data@one").read(0, 1 << 20).unwrap() == vec![7; 1 << 20]);
+        assert_intact(part);
+    }
+    lab.wait_for_output(2, "timeline -1", "in the snapshot one");
+    for (volume, command) in [
+        ("plain", "volume clone data@one plain --nodes alpha,bravo checksums=off"),
+        ("remote", "volume clone data@one remote --copies 1 --nodes charlie --size 6M"),
+        ("data", "snapshot rollback data one --yes"),
+    ] {
+        damage_both();
+        lab.ok(2, command);
+        assert_eq!(lab.size_and_fill(volume).1, 7, "{volume}");
+    }
+    assert!(lab.open(2, "remote").read(4 << 20, 1 << 20).unwrap() == vec![0; 1 << 20]);
+    lab.wait_until_idle();
+    lab.ok(2, "verify --wait data");
+    [lab.copies("data"), lab.copies("plain")].concat().iter().for_each(|disk| assert_intact(disk));
+}
+
+under_both_rules!(snapshot_heals_from_its_other_part_for_an_export_a_clone_and_a_rollback);
+
+#[test]
+fn block_that_no_part_has_stays_unreadable_through_a_transfer_and_a_rollback() {
+    let lab = VolumeLab::new();
+    create(&lab, "--size 4M");
+    lab.ok(2, "snapshot create data one");
+    for side in 0..2 {
+        [9, 20 + side as u64].into_iter().for_each(|block| damage(&part(&lab, side), block));
+    }
+    assert_only_unreadable(&lab, 0, "data@one", 9);
+    lab.ok(2, "volume replace-copy data bravo charlie");
+    [20, 21].into_iter().for_each(|block| wait_until_healed(&part(&lab, 2), block));
+    assert_only_unreadable(&lab, 2, "data@one", 9);
+    let refusal = lab.refused(2, "volume clone data@one plain checksums=off");
+    assert!(refusal.contains("the block at byte 36864 of the snapshot is damaged"), "{refusal}");
+    lab.ok(2, "snapshot rollback data one --yes");
+    assert_only_unreadable(&lab, lab.primary("data"), "data", 9);
+}
+
+#[test]
+fn scrub_reports_a_damaged_snapshot_over_a_restart_and_heals_it_when_a_node_returns() {
+    let mut lab = VolumeLab::new();
+    create(&lab, "--size 4M");
+    lab.ok(2, "snapshot create data one");
+    lab.kill(1);
+    lab.wait_for_members();
+    damage(&part(&lab, 0), 9);
+    let warning = "the snapshot one on alpha has damaged blocks that no node could heal: 1, the first at byte 36864";
+    lab.ok(2, "volume set data scrub-interval=1s");
+    lab.wait_for_output(2, "why data", warning);
+    lab.wait_for_output(2, "timeline -1", "cannot be healed on alpha");
+    lab.ok(2, "volume set data scrub-interval=off");
+    lab.kill(0);
+    lab.start(0, None);
+    lab.wait_for_output(2, "why data", warning);
+    lab.start(1, None);
+    wait_until_healed(&part(&lab, 0), 9);
+    lab.ok(2, "wait");
+}
