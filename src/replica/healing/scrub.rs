@@ -112,7 +112,9 @@ pub(super) struct Scrub {
     /// When the undecided blocks were last queued, and the sectors that had been written by then.
     undecided_check: (Instant, u64),
     requests: u64,
-    is_record_stale: bool,
+    /// True if a read has failed since the start of the last pass.
+has_failed_read: bool,
+is_record_stale: bool,
     save_at: Option<Instant>,
     /// The commands that wait for the end of all work, and whether each accepts damaged data.
     commands: Vec<(CommandId, bool)>,
@@ -167,7 +169,7 @@ impl Scrub {
 
     /// Starts a pass over the whole disk from its beginning.
     pub(super) fn begin_pass(&mut self, now: Instant) {
-        self.record.next_block = Some(0);
+        (self.record.next_block, self.has_failed_read) = (Some(0), false);
         self.step.iter_mut().for_each(|step| step.is_of_pass = false);
         self.save_by(now);
     }
@@ -197,6 +199,7 @@ impl Scrub {
             step.suspect = step.suspect.take().or(span_of(findings));
         } else {
             (step.suspect, step.stage) = (Some(step.blocks.clone()), Stage::Ended);
+self.has_failed_read = true;
         }
     }
 
@@ -374,7 +377,9 @@ impl Scrub {
         for (id, _) in self.commands.extract_if(.., |(_, accepts)| if *accepts { !is_healing } else { !has_work }) {
             let kib = left * BLOCK_BYTES / 1024;
             let message = format!("{kib} KiB of volume {number} are damaged, and no copy could heal them");
-            let result = if left == 0 { Ok(()) } else { Err(refusal(cx, message)) };
+            let result = match left { 0 if self.has_failed_read => Err(refusal(cx, format!("the scrub could not read all of volume {number}"))),
+0 => Ok(()),
+_ => Err(refusal(cx, message)), };
             cx.out.reply_to_command(id, result);
         }
     }
