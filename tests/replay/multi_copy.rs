@@ -21,6 +21,9 @@
 //! | 9 | link, ... | Sends a multi-copy message with this body |
 //! | 10 | link, age, offset, ... | Sends an earlier piece again, with a part overwritten |
 //! | 11 | link, ... | Sends these bytes |
+//! | 12 | node | Turns checksums on until the node restarts, and offers healing on new connections |
+//! | 13 | node, block, byte | Damages a block on the disk |
+//! | 14 | link, ... | Sends a healing message with this body and a valid checksum |
 //!
 //! A link is the sender plus 3 for its second peer, plus 6 for the meta stream.
 
@@ -28,6 +31,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use shimai::checksums::ChecksumOptions;
 use shimai::metadata::flags::DeviceFlags;
 use shimai::model::copies::{CopyHost, GrantView};
 use shimai::model::generation_id::GenerationId;
@@ -50,6 +54,7 @@ const BASE_GENERATION: u64 = 0x7777_0000_0000;
 /// The start of an extension packet for volume 0, and the first byte of its body that selects the multi-copy messages.
 const EXTENSION_HEADER: [u8; 8] = [0x86, 0x20, 0xec, 0x20, 0, 0, 0x53, 0x4d];
 const MULTI_COPY_MESSAGE: u8 = 16;
+const HEALING_MESSAGE: u8 = 9;
 
 /// One end of a connection: a node and its socket.
 type End = (usize, SocketId);
@@ -153,17 +158,27 @@ impl Trio {
                     self.in_transit.push_front(next);
                 }
             }
-            9 => {
-                let length = (1 + rest(1).len() as u32).to_be_bytes();
-                let packet = [&EXTENSION_HEADER[..], &length, &[0; 4], &[MULTI_COPY_MESSAGE], &rest(1)[..]].concat();
-                self.inject(first, packet.into());
-            }
+            9 => self.inject(first, extension_packet(MULTI_COPY_MESSAGE, &rest(1))),
             10 => {
                 if let Some(piece) = self.history.iter().rev().nth(number(1)) {
                     self.inject(first, overwritten(piece, number(2), &rest(3)));
                 }
             }
             11 => self.inject(first, rest(1)),
+            12 => self.hosts[node].call(|resource, now, actions| {
+                let mut options = ChecksumOptions::default();
+                options.is_enabled = true;
+                resource.offer_healing();
+                resource.set_checksum_options(now, 0, options, actions);
+            }),
+            13 => {
+                let offset = number(1) as u64 % BLOCKS * 4096;
+                self.hosts[node].disks.iter_mut().for_each(|disk| disk.put(offset, &[number(2) as u8]));
+            }
+            14 => {
+                let body = [&crc32c::crc32c(&rest(1)).to_be_bytes()[..], &rest(1)[..]].concat();
+                self.inject(first, extension_packet(HEALING_MESSAGE, &body));
+            }
             _ => {}
         }
         (0..NAMES.len()).for_each(|node| self.collect_output(node));
@@ -262,6 +277,11 @@ impl Trio {
             assert!(host.resource.copy_status(host.now).is_some(), "a multi-copy resource has a status of its copies");
         }
     }
+}
+
+fn extension_packet(message: u8, body: &[u8]) -> Bytes {
+    let length = (1 + body.len() as u32).to_be_bytes();
+    [&EXTENSION_HEADER[..], &length, &[0; 4], &[message], body].concat().into()
 }
 
 fn overwritten(piece: &[u8], offset: usize, part: &[u8]) -> Bytes {

@@ -97,3 +97,37 @@ fn multi_copy_replicas_survive_tampered_streams() {
     assert!(failed.is_empty(), "repeat one of these with SHIMAI_REPLAY_SEED: {failed:?}");
     assert!(refusals >= seeds.end() - seeds.start(), "the multi-copy rules have refused only {refusals} packets");
 }
+
+/// A step that damages or reads one of the first blocks, or forges a healing message about them.
+fn healing_step(rng: &mut Rng) -> Vec<u8> {
+    /// The widths of each message's fields after its id.
+    const FIELDS: [&[usize]; 9] = [&[8, 8], &[1, 1, 4, 4, 1], &[8, 1, 4, 4, 1], &[], &[8, 8], &[8], &[], &[8, 4], &[]];
+    let [link, block, any, kind, id] = [6, 4, 256, 9, 40].map(|end| rng.below(end) as u8);
+    match rng.below(8) {
+        0 | 1 => step(13, &[link, block, any]),
+        2 | 3 => step(2, &[block, any]),
+        4 => {
+            let fields = FIELDS[usize::from(kind)].iter().flat_map(|width| {
+                let value = if rng.below(4) == 0 { number(rng) } else { rng.below(4).to_be_bytes() };
+                value.into_iter().skip(8 - *width)
+            });
+            let head = [link, kind, any % 2].into_iter().chain(u64::from(id).to_be_bytes());
+            step(14, &head.chain(fields).collect::<Vec<_>>())
+        }
+        5 => step(0, &[id]),
+        _ => random_step(rng),
+    }
+}
+
+#[test]
+fn healing_replicas_survive_damage_and_forged_messages() {
+    let mut healed = 0;
+    for seed in 0..RUNS.min(300) {
+        let mut rng = Rng::new(seed);
+        let start = [vec![seed as u8], step(12, &[0]), step(12, &[1]), step(12, &[2]), calm(60)];
+        let input: Vec<u8> = start.into_iter().chain((0..200).map(|_| healing_step(&mut rng))).flatten().collect();
+        let trio = catch_unwind(|| play(&input)).unwrap_or_else(|_| panic!("seed {seed} has failed"));
+        healed += count_log_lines(&trio, "was rewritten");
+    }
+    assert!(healed > 0, "no script has reached healing");
+}
