@@ -5,6 +5,8 @@
 //! `SHIMAI_SIM_MUTANT=n` selects one mutant. Each runs in its own process, because the mutant's number is read only
 //! once.
 
+mod checksums;
+
 use std::process::Command;
 use std::time::Duration;
 
@@ -277,10 +279,11 @@ fn torn_logs(seed: u64) -> Profile {
     profile
 }
 
-/// Runs mutant `number` in a child process. Returns the first failing seed and the violated invariant.
-fn search(number: u32) -> Option<(u64, String)> {
+/// Runs mutant `number` in a child process, in the simulator of `P`. Returns the first failing seed and the violated invariant.
+fn search<P>(number: u32) -> Option<(u64, String)> {
     let mut command = Command::new(std::env::current_exe().expect("the path of the test program is known"));
     command.args(["mutants::search_for_one_mutant", "--exact", "--nocapture"]).env("MUTANT", number.to_string());
+    command.env("SHIMAI_SIM_PROFILE", std::any::type_name::<P>());
     let text = String::from_utf8(command.output().expect("the test program runs").stdout).expect("it prints text");
     let (seed, invariant) = text.lines().find_map(|line| line.strip_prefix("FOUND "))?.split_once(' ')?;
     Some((seed.parse().ok()?, invariant.to_owned()))
@@ -292,7 +295,7 @@ fn missed<P>(cases: &[MutantCase<P>], run: fn(P, bool) -> Outcome) -> Vec<u32> {
     let mut missed = Vec::new();
     for &(mutant, seeds, generate) in cases.iter().filter(|it| only.is_none_or(|only| only == it.0 as u64)) {
         let number = mutant as u32;
-        match search(number).map(|(seed, invariant)| (seed, invariant, run(generate(seed), false).failure)) {
+        match search::<P>(number).map(|(seed, invariant)| (seed, invariant, run(generate(seed), false).failure)) {
             Some((seed, invariant, None)) => {
                 println!("| {number} | {mutant:?} | {invariant} | {seed} | {seeds} |");
                 continue;
@@ -312,6 +315,8 @@ fn every_mutant_is_found() {
     let missed = [
         missed(REPLICA_MUTANTS, run),
         missed(METADATA_MUTANTS, damaged_metadata::run),
+        missed(&checksums::cases(), run),
+        missed(&checksums::cases(), multi_copy::runner::run),
         missed(CLUSTER_MUTANTS, cluster::runner::run),
         missed(multi_copy::mutants::MUTANTS, multi_copy::runner::run),
     ]
@@ -320,6 +325,9 @@ fn every_mutant_is_found() {
 }
 
 fn search_seeds<P>(cases: &[MutantCase<P>], run: fn(P, bool) -> Outcome) {
+    if std::env::var("SHIMAI_SIM_PROFILE").is_ok_and(|name| name != std::any::type_name::<P>()) {
+        return;
+    }
     let Some(&(.., seeds, generate)) = cases.iter().find(|it| env_number("MUTANT") == Some(it.0 as u64)) else {
         return;
     };
@@ -333,6 +341,8 @@ fn search_seeds<P>(cases: &[MutantCase<P>], run: fn(P, bool) -> Outcome) {
 fn search_for_one_mutant() {
     search_seeds(REPLICA_MUTANTS, run);
     search_seeds(METADATA_MUTANTS, damaged_metadata::run);
+    search_seeds(&checksums::cases(), run);
+    search_seeds(&checksums::cases(), multi_copy::runner::run);
     search_seeds(CLUSTER_MUTANTS, cluster::runner::run);
     search_seeds(multi_copy::mutants::MUTANTS, multi_copy::runner::run);
 }

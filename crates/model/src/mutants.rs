@@ -382,6 +382,8 @@ pub enum Mutant {
     IgnoreSuperblockCopy = 370,
     /// An attach trusts a bitmap that does not match its checksum.
     IgnoreBitmapChecksum = 371,
+    /// A release without checksums keeps the anchor, so that the next one trusts a stale table.
+    OlderSoftwareKeepsAnchor = 372,
     /// A plan can demote the node that has a volume attached.
     AttachmentPinsNothing = 260,
     /// An attachment stays when another node gets the grant.

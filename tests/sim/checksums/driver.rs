@@ -191,13 +191,14 @@ impl<S: Copies> Driver<'_, S> {
         Anchor::decode(&disk.view.read(superblock_offset(placement, disk.bytes)? / SECTOR, BLOCK))
     }
 
-    /// Makes a copy's table durable, as for a snapshot.
-    pub(super) fn close_regions(&mut self, host: usize) -> Checked {
-        self.sim.with_resource(host, |resource, now, actions| resource.close_checksums(now, 0, 1, actions));
+    /// Waits until a copy has durably closed all regions of the volume.
+    pub(super) fn await_closed_regions(&mut self, host: usize) -> Checked {
+        let Some(anchor) = self.anchor(host) else { return Ok(()) };
+        let blocks = self.sim.resource(host).map_or(0, |resource| resource.device_sectors(0)).div_ceil(BLOCK);
         self.until("closed regions", |sim| {
-            let mut is_done = true;
-            sim.with_resource(host, |resource, _, _| is_done = resource.take_checksum_reply().is_some());
-            is_done
+            let disk = sim.data_disk(host);
+            let table = TableReader::new(anchor, &read(&disk.stable, anchor.map_bytes()));
+            disk.is_idle() && !(0..blocks.div_ceil(anchor.geometry.region_blocks())).any(|region| table.is_open(region))
         })
     }
 
@@ -225,7 +226,7 @@ impl<S: Copies> Driver<'_, S> {
         }
         let mut agreed: Vec<Option<u32>> = Vec::new();
         for (host, status) in statuses {
-            self.close_regions(host)?;
+            self.await_closed_regions(host)?;
             // The metadata of a disk that has grown without a resize is not at its end.
             let Some(anchor) = self.anchor(host) else { continue };
             self.sim.add_count(TABLES, 1);
@@ -261,12 +262,12 @@ fn statuses(sim: &impl Copies) -> Vec<(usize, ChecksumStatus)> {
     sim.copy_hosts().into_iter().filter_map(|host| Some((host, sim.resource(host)?.checksum_status(0)?))).collect()
 }
 
+fn read(contents: &Contents, bytes: std::ops::Range<u64>) -> Bytes {
+    contents.read(bytes.start / SECTOR, (bytes.end - bytes.start) / SECTOR)
+}
+
 fn stored_entries(anchor: Anchor, contents: &Contents) -> Vec<Entry> {
-    let read = |bytes: std::ops::Range<u64>| -> Bytes {
-        contents.read(bytes.start / SECTOR, (bytes.end - bytes.start) / SECTOR)
-    };
-    let table = TableReader::new(anchor, &read(anchor.map_bytes()));
-    let entries =
-        (0..anchor.regions()).map(|region| table.entries(region, |bytes| Ok::<_, Infallible>(read(bytes).to_vec())));
-    entries.flatten().flatten().collect()
+    let table = TableReader::new(anchor, &read(contents, anchor.map_bytes()));
+    let entries = |region| table.entries(region, |bytes| Ok::<_, Infallible>(read(contents, bytes).to_vec()));
+    (0..anchor.regions()).flat_map(entries).flatten().collect()
 }

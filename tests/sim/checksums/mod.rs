@@ -85,7 +85,7 @@ impl Checksums {
     pub(crate) fn draw(seed: u64, mode: Mode, volume_bytes: u64) -> Self {
         let rng = &mut Rng::new(seed).fork(57);
         let sector_blocks = (volume_bytes / BLOCK_BYTES).div_ceil(8 * rng.within(4, 14)).min(112);
-        let write_back_after = rng.spread(2 * MILLISECOND, SECOND / 4);
+        let write_back_after = rng.spread(2 * MILLISECOND, SECOND / 8);
         Self {
             seed,
             mode,
@@ -99,8 +99,7 @@ impl Checksums {
 
     fn options(&self, is_enabled: bool) -> ChecksumOptions {
         let mut options = ChecksumOptions::default();
-        (options.is_enabled, options.geometry, options.cache_pages) =
-            (is_enabled, self.geometry, self.cache_pages);
+        (options.is_enabled, options.geometry, options.cache_pages) = (is_enabled, self.geometry, self.cache_pages);
         options.write_back_after = Duration::from_nanos(self.write_back_after);
         options.close_after = Duration::from_nanos(self.close_after);
         options

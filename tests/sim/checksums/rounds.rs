@@ -73,8 +73,7 @@ impl<S: Copies> Driver<'_, S> {
         };
         self.sim.watch().begin_round(invariant, tolerance);
         self.primary()?;
-        let outcome =
-            self.send_some(3).and_then(|()| run(self)).and_then(|()| self.settle());
+        let outcome = self.send_some(3).and_then(|()| run(self)).and_then(|()| self.settle());
         outcome.map_err(|mut failure| {
             failure.what = format!("{round:?}: {}", failure.what);
             failure
@@ -223,7 +222,7 @@ impl<S: Copies> Driver<'_, S> {
 
     fn bring_to_rest(&mut self) -> Checked {
         self.complete(Access::Flush, (0, 0))?;
-        self.sim.copy_hosts().into_iter().try_for_each(|host| self.close_regions(host))
+        self.sim.copy_hosts().into_iter().try_for_each(|host| self.await_closed_regions(host))
     }
 
     fn separate_some(&mut self, per_mille: u64) -> Checked {

@@ -6,11 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
+use shimai::checksums::Anchor;
+use shimai::metadata::superblock::UnverifiedSuperblock;
 use shimai::model::ids::RequestId;
+use shimai::model::mutants::Mutant;
 use shimai::model::time::Instant;
 use shimai::model::units::{BLOCK_BYTES, Sector, SectorRange};
 use shimai::replica::Resource;
-use shimai::replica::action::{Action, LogLevel, RequestError};
+use shimai::replica::action::{Action, DiskOperation, LogLevel, RequestError};
 use shimai::replica::event::{Request, RequestKind};
 
 use super::Checksums;
@@ -88,6 +91,8 @@ pub(crate) struct Watch {
     has_unverified: bool,
     /// The hosts that run a release without checksums.
     pub(super) older_hosts: BTreeSet<usize>,
+    /// Only for a mutant: the last anchor that each host has written.
+    anchors: BTreeMap<usize, Anchor>,
     /// True if a scenario has damaged a bitmap.
     pub(crate) has_damaged_bitmap: bool,
     pub(super) healed_blocks: u64,
@@ -180,6 +185,9 @@ impl Watch {
         if self.checksums.is_none() {
             return Ok(());
         }
+        if Mutant::OlderSoftwareKeepsAnchor.active() {
+            actions.iter_mut().for_each(|action| self.keep_anchor(host, action));
+        }
         let mut outcome = (0..self.volumes).try_for_each(|volume| self.check_status(host, resource, volume));
         actions.retain(|action| match action {
             Action::Reply { id, result } if REQUEST_IDS.contains(&id.0) => {
@@ -189,6 +197,17 @@ impl Watch {
             _ => true,
         });
         outcome
+    }
+
+    fn keep_anchor(&mut self, host: usize, action: &mut Action) {
+        let Action::Disk { volume: 0, operation: DiskOperation::Write { payload, .. }, .. } = action else { return };
+        self.anchors.extend(Anchor::decode(payload).map(|anchor| (host, anchor)));
+        let is_of_older = self.older_hosts.contains(&host) && UnverifiedSuperblock::is_metadata(payload);
+        if let Some(anchor) = self.anchors.get(&host).filter(|_| is_of_older) {
+            let mut block = payload.to_vec();
+            anchor.encode_into(&mut block);
+            *payload = block.into();
+        }
     }
 
     fn check_status(&mut self, host: usize, resource: &Resource, volume: usize) -> Result<(), Failure> {

@@ -41,7 +41,7 @@ impl Profile {
     }
 
     /// Synchronous copies with a minimum of 1, which have only the driver's requests and faults.
-    pub(super) fn rounds(seed: u64, kind: Option<Round>) -> Self {
+    pub(crate) fn rounds(seed: u64, kind: Option<Round>) -> Self {
         let diskless = Rng::new(seed).fork(59).chance(150);
         let mut profile = Self::draw(seed, Features { diskless, ..Features::default() }).seeded();
         set_minimums(&mut profile.set, false, |_| true);
@@ -51,7 +51,7 @@ impl Profile {
     }
 
     /// Adds checksums, unless the volume is large or the run depends on exact times.
-    pub(super) fn with_checksums(mut self, mode: Mode) -> Self {
+    pub(crate) fn with_checksums(mut self, mode: Mode) -> Self {
         if self.data_bytes > VOLUME_BYTES_MAX || self.has_attachments || !self.script.is_empty() {
             return self;
         }
