@@ -88,6 +88,16 @@ impl Node {
         fs::write(self.config(), text.replace(from, to)).expect("the file is ours");
     }
 
+    /// Asserts that the node has a checksum table, that no daemon has logged damage, and that `why` shows none.
+    pub(crate) fn assert_no_checksum_alarm(&self) {
+        let log = String::from_utf8_lossy(&fs::read(self.log()).expect("the daemon has a log")).into_owned();
+        assert!(log.contains("a new checksum table is started"), "{} has no table:\n{}", self.name, self.log_tail());
+        let text = log + &self.shimai(&["why", RESOURCE]).out;
+        let alarms = ["damaged block", "are damaged", "no checksum shows", "bitmap does not match", "has no checksums"];
+        let alarm = text.lines().find(|line| alarms.iter().any(|alarm| line.contains(alarm)));
+        assert!(alarm.is_none(), "{}: {alarm:?}\n{}", self.name, self.log_tail());
+    }
+
     /// The command that runs this node's daemon.
     pub(crate) fn daemon_command(&self) -> Command {
         let mut command = inside(&self.namespace, SHIMAID);

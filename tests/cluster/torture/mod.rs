@@ -5,6 +5,7 @@
 //! `exhaustive` cuts a pair's power at each flush of three
 //! requests.
 
+mod alarms;
 mod exhaustive;
 mod random;
 mod three_copies;

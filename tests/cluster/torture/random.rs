@@ -4,6 +4,7 @@
 //! Each fault runs once, then at random for `SHIMAI_TORTURE_SECONDS`, in `SHIMAI_TORTURE_CLUSTERS` parallel clusters.
 //! `SHIMAI_TORTURE_FAULTS` sets a minimum total number of faults.
 
+use super::alarms::{assert_no_alarm, assert_scrub_finds_nothing, enable_checksums};
 use crate::crash_rig::client::Client;
 use crate::crash_rig::disk::{Disk, Health};
 use crate::crash_rig::env_number;
@@ -71,6 +72,7 @@ pub(super) fn run_client(client: &Weak<Mutex<Client>>, sockets: &[PathBuf], mut 
 impl CrashRig {
     fn new(seed: u64) -> Self {
         let mut lab = Lab::unstarted();
+        enable_checksums(&lab.nodes);
         lab.nodes[..2].iter_mut().for_each(faults::enable_fake_clock);
         let disks = [0, 1].map(|side: usize| Disk::over(&lab.nodes[side].disks[0], 2 * seed + side as u64));
         let directories = StateDirectories::mount(&lab);
@@ -115,6 +117,7 @@ impl CrashRig {
         // If the volume is about to move, the client's next session does this check.
         let nbd = Nbd::open(&self.lab.nodes[self.lab.serving()].nbd_socket(), RESOURCE);
         let _ = nbd.and_then(|mut nbd| client.read_all(&mut nbd));
+        assert_no_alarm(&self.lab.nodes[..2]);
     }
 
     /// Runs fio over the first MiB on the serving node, and retries if the volume moves.
@@ -185,6 +188,7 @@ fn torture(seed: u64, length: Duration, fault_count: &AtomicU64) {
         rig.run_fault(seed, fault);
         *counts.entry(format!("{fault:?}")).or_default() += 1;
     }
+    assert_scrub_finds_nothing(&rig.lab.nodes[..2], rig.lab.serving());
     let (seconds, faults) = (started.elapsed().as_secs(), counts.values().sum::<u64>());
     let (writes, undone) = (lock_client(&rig.client).acknowledged, rig.sectors_undone);
     println!("TOTAL seed {seed}: {seconds} s, {faults} faults {counts:?}, {writes} writes, {undone} sectors undone");

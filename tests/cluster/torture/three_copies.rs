@@ -3,8 +3,10 @@
 //!
 //! The client writes to more extents than the activity log holds, so the faults meet evictions.
 //!
-//! The `SHIMAI_TORTURE_CLUSTERS` parallel clusters continue until they have had `SHIMAI_TORTURE_COPY_FAULTS` faults together.
+//! The `SHIMAI_TORTURE_CLUSTERS` parallel clusters continue until they have had `SHIMAI_TORTURE_COPY_FAULTS` faults together,
+//! and for `SHIMAI_TORTURE_COPY_SECONDS`.
 
+use super::alarms::{assert_no_alarm, assert_scrub_finds_nothing, enable_checksums};
 use super::random::{lock_client, run_client};
 use crate::copy_lab::{CopyLab, THREE_COPIES};
 use crate::crash_rig::client::Client;
@@ -56,6 +58,7 @@ impl CopyRig {
         let quorum = if seed % 3 == 2 { "" } else { "options { quorum majority; }" };
         let lab =
             CopyLab::unstarted_with_disks(THREE_COPIES, quorum, DISK_BYTES, &format!("al-extents {LOG_EXTENTS};"));
+        enable_checksums(&lab.nodes);
         let disks = lab.sides().map(|side| Disk::over(&lab.nodes[side].disks[0], 3 * seed + side as u64)).collect();
         let client = Arc::new(Mutex::new(Client::with_extents(USED_EXTENTS)));
         let sockets = Vec::from_iter(lab.nodes.iter().map(|node| node.nbd_socket()));
@@ -112,6 +115,7 @@ impl CopyRig {
         // If the volume is about to move, the client's next session does this check.
         let nbd = Nbd::open(&self.lab.nodes[self.lab.serving()].nbd_socket(), RESOURCE);
         let _ = nbd.and_then(|mut nbd| client.read_all(&mut nbd));
+        assert_no_alarm(&self.lab.nodes);
     }
 
     fn inject(&mut self, fault: CopyFault, side: usize) {
@@ -152,7 +156,8 @@ fn torture(seed: u64, fault_count: &AtomicU64) {
     let (mut rig, started) = (CopyRig::new(seed), Instant::now());
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
     let (mut rounds, goal) = (0, env_number("SHIMAI_TORTURE_COPY_FAULTS", DEFAULT_FAULTS));
-    while fault_count.load(Ordering::Relaxed) < goal {
+    let length = Duration::from_secs(env_number("SHIMAI_TORTURE_COPY_SECONDS", 0));
+    while fault_count.load(Ordering::Relaxed) < goal || started.elapsed() < length {
         let round =
             FIRST_ROUNDS.get(rounds).filter(|_| seed % 2 == 1).map_or_else(|| rig.draw_round(), |it| it.to_vec());
         fault_count.fetch_add(round.len() as u64, Ordering::Relaxed);
@@ -160,6 +165,7 @@ fn torture(seed: u64, fault_count: &AtomicU64) {
         round.iter().for_each(|fault| *counts.entry(format!("{fault:?}")).or_default() += 1);
         rounds += 1;
     }
+    assert_scrub_finds_nothing(&rig.lab.nodes, rig.lab.serving());
     let (seconds, faults) = (started.elapsed().as_secs(), counts.values().sum::<u64>());
     let (writes, undone) = (lock_client(&rig.client).acknowledged, rig.sectors_undone);
     println!(

@@ -1,6 +1,7 @@
 //! Swaps disks between the kernel and shimai. Each must attach the other's disk, and resync only what differs.
 
 use crate::harness::cluster::transferred_kib;
+use crate::harness::disks::{read_at, write_at};
 use crate::pair::{Lab, Pair, Side, bytes, options};
 use std::fs;
 
@@ -78,4 +79,32 @@ pub(crate) fn crashed_disk(lab: &mut Lab, actor: Side) {
     // One activity log extent is active, although its first MiB is already equal.
     let moved = transferred_kib(&pair.shimai);
     assert!((1..=8192).contains(&moved), "{moved} KiB copied");
+}
+
+/// The kernel writes to a disk with checksums, whose stale table then raises no alarm. shimai also heals a block from the kernel.
+pub(crate) fn disk_with_checksums(lab: &mut Lab, actor: Side) {
+    let mut options = options();
+    options.disk.push("size 48M");
+    let mut pair = Pair::new(lab, &options);
+    pair.shimai.edit_config("size 48M", "size 48M; checksums on");
+    pair.create_md();
+    pair.start();
+    pair.serve(actor);
+    for seed in [1, 2] {
+        pair.write(actor, MIB, &bytes(seed, 64 << 10));
+        pair.demote(actor);
+        [actor, actor.other()].into_iter().for_each(|side| _ = pair.run_admin(side, "down data"));
+        swap_disks(&pair);
+        [actor, actor.other()].into_iter().for_each(|side| _ = pair.run_admin(side, "up data"));
+        pair.wait_in_sync();
+        pair.promote(if seed == 1 { actor } else { Side::Shimai });
+    }
+    assert!(pair.read(Side::Shimai, MIB, 64 << 10) == bytes(2, 64 << 10), "the kernel's write is served");
+    pair.shimai.assert_no_checksum_alarm();
+
+    let (disk, data) = (&pair.shimai.disks[0], bytes(3, 4096));
+    pair.write(Side::Shimai, 0, &data);
+    write_at(disk, 100, b"rot");
+    assert!(pair.read(Side::Shimai, 0, 4096) == data && read_at(disk, 0, 4096) == data, "the block is healed");
+    pair.assert_identical();
 }

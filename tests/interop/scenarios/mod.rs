@@ -96,6 +96,7 @@ pub(crate) const TABLE: &[Row] = both_ways![
     "equal disks change hands" migration::equal_disks,
     "an old disk changes hands" migration::old_disk,
     "a crashed Primary's disk changes hands" migration::crashed_disk,
+    "a disk with checksums changes hands" migration::disk_with_checksums,
     "resize, grown" resize::grown,
     "resize, grown and assumed clean" resize::assumed_clean,
     "resize, shrunk" resize::shrunk,
