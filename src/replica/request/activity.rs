@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use super::write::{Local, Write};
 use crate::model::time::Instant;
-use crate::model::time::Instant;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::disk::log_tuning::LogTuning;

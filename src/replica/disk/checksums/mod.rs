@@ -55,6 +55,7 @@ pub(in crate::replica) struct DiskChecksums {
     found: Option<Anchor>,
     layer: Option<Box<Layer>>,
     stage: Stage,
+    has_logged_no_room: bool,
     /// The error with which the layer's failed requests complete.
     last_error: Option<DiskError>,
     /// The bad blocks of each `submit_with_bad` that is not issued yet.

@@ -152,13 +152,14 @@ impl Backing {
             disk.checksums.bad_in_writes.clear();
             disk.writer.record_changed();
             cx.out.log(LogLevel::Info, format!("volume {number}: a new checksum table is started"));
-        } else {
+        } else if !std::mem::replace(&mut disk.checksums.has_logged_no_room, true) {
             let needed = options.geometry.stored_bytes(blocks) / 1024;
             let message = format!(
                 "volume {number} has no checksums, because there is no room for their {needed} KiB: extend the disk and \
                  keep `size`, or name a checksum-disk of that size and attach the disk again"
             );
-            cx.out.log(LogLevel::Warn, message);
+            // The disk of a running volume is extended after the option has changed.
+            cx.out.log(if self.is_attaching() { LogLevel::Warn } else { LogLevel::Info }, message);
         }
     }
 
