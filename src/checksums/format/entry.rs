@@ -1,6 +1,7 @@
 //! What the table knows about one block.
 
 use crate::model::units::BLOCK_BYTES;
+use crate::model::zeroes::is_zero;
 
 /// The checksum of a block of zeroes.
 pub const ZERO_CRC: u32 = 0x98F9_4189;
@@ -10,6 +11,9 @@ pub const ZERO_CRC: u32 = 0x98F9_4189;
 #[inline]
 pub fn block_crc(block: &[u8]) -> u32 {
     static ZEROES: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
+    if is_zero(block) {
+        return ZERO_CRC;
+    }
     let crc = crc32c::crc32c(block);
     if block.len() < ZEROES.len() { crc32c::crc32c_append(crc, &ZEROES[block.len()..]) } else { crc }
 }

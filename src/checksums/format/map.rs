@@ -21,7 +21,7 @@ const BLANK: u8 = 2;
 pub(in crate::checksums) enum Record {
     /// The table may lag behind the data. `zero_blocks` stands in for sectors that were never written.
     Open { zero_blocks: u16 },
-    /// The table describes the data, and the wrapping sum of its sectors' CRCs is `digest`.
+    /// The table describes the data, and the wrapping sum of its sectors' mixed CRCs is `digest`.
     Closed { digest: u32, has_bad: bool },
     /// The table was never written. The region begins with `zero_blocks` blocks of zeroes, and the others are unknown.
     Blank { zero_blocks: u16 },

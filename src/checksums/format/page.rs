@@ -38,7 +38,7 @@ impl Page {
         for (index, sector_number) in sector_numbers(number).enumerate() {
             if let Some((sector, crc)) = valid_sector(bytes, index, anchor.id, sector_number) {
                 page.bytes[index * SECTOR_BYTES..][..SECTOR_BYTES].copy_from_slice(sector);
-                page.digest = page.digest.wrapping_add(crc);
+                page.digest = page.digest.wrapping_add(mix(crc));
             } else {
                 let blocks = sector_number * u64::from(sector_blocks)..(sector_number + 1) * u64::from(sector_blocks);
                 page.update(&blocks, |block, _| Entry::blank(block - region_start, zero_blocks));
@@ -67,7 +67,7 @@ impl Page {
     /// Returns the bytes to store as page `number` of table `id`, and updates `digest`.
     pub(in crate::checksums) fn encode(&mut self, id: u64, number: u64) -> &[u8] {
         let sectors = self.bytes.chunks_exact_mut(SECTOR_BYTES).zip(sector_numbers(number));
-        self.digest = sectors.map(|(sector, number)| write_trailer(sector, id, number)).fold(0, u32::wrapping_add);
+        self.digest = sectors.map(|(sector, number)| mix(write_trailer(sector, id, number))).fold(0, u32::wrapping_add);
         &self.bytes[..]
     }
 
@@ -119,6 +119,13 @@ impl Page {
             place
         })
     }
+}
+
+/// A sector's share of the digest. A CRC is linear, so the same change in neighbouring sectors often leaves the sum of
+/// their plain CRCs as it was.
+fn mix(crc: u32) -> u32 {
+    let round = |value: u32| (value ^ (value >> 16)).wrapping_mul(0x9E37_79B1);
+    round(round(round(crc)))
 }
 
 fn sector_numbers(page: u64) -> Range<u64> {

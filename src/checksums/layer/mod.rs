@@ -282,7 +282,7 @@ impl Layer {
                 let Anchor { geometry, blocks: end, .. } = self.anchor();
                 let next_region = |block: u64| block.min(end).div_ceil(geometry.region_blocks());
                 let regions = next_region(blocks.start)..next_region(blocks.end);
-                regions.clone().for_each(|region| self.table.request_audit(region));
+                regions.clone().for_each(|region| self.table.scrub(region));
                 (0..0, TableJob::Audit(regions))
             }
             Request::Amend(Amendment::CloseAll) => (0..0, TableJob::CloseAll(Storing::default())),

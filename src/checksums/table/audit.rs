@@ -7,6 +7,7 @@ use super::regions::Contents;
 use super::transfers::Purpose;
 use super::{Span, Table};
 use crate::checksums::Notice;
+use crate::checksums::format::map::PAGE_RECORDS;
 use crate::checksums::format::page::Page;
 use crate::checksums::interface::{Io, Poll, Wait};
 use crate::model::mutants::Mutant;
@@ -48,7 +49,15 @@ impl Table {
         result
     }
 
-    pub(in crate::checksums) fn request_audit(&mut self, region: u64) {
+    /// Audits a region for a scrub. The first region of each map page also has that page written again from memory.
+    pub(in crate::checksums) fn scrub(&mut self, region: u64) {
+        self.request_audit(region);
+        if region.is_multiple_of(PAGE_RECORDS as u64) {
+            self.regions.mark_dirty(region);
+        }
+    }
+
+    pub(super) fn request_audit(&mut self, region: u64) {
         if self.regions[region].contents != Contents::Blank && self.audits.all.insert(region) {
             self.audits.queued.push_back(region);
             self.has_work = true;
