@@ -21,6 +21,8 @@ mod interface;
 mod layer;
 mod offline;
 mod table;
+#[cfg(test)]
+mod tests;
 
 pub use format::anchor::{Anchor, OWN_DISK_OFFSET};
 pub use format::entry::{Entry, Verdict, ZERO_CRC, block_crc};

@@ -1,0 +1,20 @@
+//! Tests of the layer on a disk with a volatile cache.
+
+mod format;
+mod random;
+mod rig;
+mod rules;
+
+#[cfg(feature = "mutants")]
+#[test]
+fn suite_finds_every_mutant() {
+    use crate::model::mutants::Mutant;
+    let survives = |mutant: &u32| {
+        ["checksums::tests::rules", "checksums::tests::random"].iter().all(|tests| {
+            let mut test = std::process::Command::new(std::env::current_exe().unwrap());
+            test.arg(tests).env("MUTANT", mutant.to_string()).output().unwrap().status.success()
+        })
+    };
+    let all = std::iter::once(0).chain(Mutant::OpenNotDurable as u32..=Mutant::SureAfterFailedFlush as u32);
+    assert_eq!(all.filter(survives).collect::<Vec<_>>(), [0], "only the run without a mutant passes");
+}
