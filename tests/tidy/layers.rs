@@ -39,6 +39,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "backup",
             "model",
             "io",
+            "checksums",
             "metadata",
             "wire",
             "config",
