@@ -44,6 +44,7 @@ pub(super) fn encrypt<'a>(keys: &[String], output: &'a mut dyn Write) -> Result<
         .wrap_output(output)?)
 }
 
+#[expect(deprecated, reason = "the `age` of Debian 12 has only classic keys")]
 pub(super) fn parse_recipient(key: &str) -> Result<Box<dyn Recipient>> {
     ensure!(!is_secret(key), "--encrypt-to was given a secret key; `age-keygen -y FILE` prints its public key");
     match (key.parse::<x25519::Recipient>(), key.parse::<pq::Recipient>()) {

@@ -25,3 +25,29 @@ pub fn fuzz_parsers(bytes: &[u8]) {
     let _ = (Identities::parse(&text), parse_recipient(&text), field(&text, "Code"), parse_content_range(&text));
     let _ = rusty_s3::actions::ListObjectsV2::parse_response(&text);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mutated_samples_cause_no_panic_and_no_unstable_value() {
+        let samples: [&[u8]; 5] = [
+            "s3://bucket/a//ü b/".as_bytes(),
+            b"[default]\naws_access_key_id='a' # b\naws_secret_access_key: c\nendpoint_url=http://[::1]:1/\naddressing_style=virtual",
+            b"bytes 0-1/2<Code>a&amp;&#9;</Code>",
+            br#"{"label":{"bytes":1,"checkpoint":1,"volumes":1},"file_bytes":1,"description":{"name":"a","copies":2}}"#,
+            b"shmd\0\0\0\x02\x29\x7b\xd0\xaa{}",
+        ];
+        let mut random = fastrand::Rng::with_seed(1);
+        for sample in samples.iter().cycle().take(10_000) {
+            let mut bytes = sample.to_vec();
+            for _ in 0..random.usize(1..4) {
+                let byte = if random.bool() { random.u8(..) } else { sample[random.usize(..sample.len())] };
+                let at = random.usize(..bytes.len());
+                bytes.splice(at..at + random.usize(..2), random.bool().then_some(byte));
+            }
+            fuzz_parsers(&bytes);
+        }
+    }
+}

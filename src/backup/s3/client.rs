@@ -161,8 +161,8 @@ impl Client {
         self.has_had_reply.store(true, Ordering::Relaxed);
         match reply.0.status().as_u16() {
             // The completion of an upload can fail after its status has been sent.
-            200..300 if method != Method::Post || field(reply.text(), "Code").is_none() => Ok(reply),
-            300..400 => Err(S3Error::Redirect),
+            200..=299 if method != Method::Post || field(reply.text(), "Code").is_none() => Ok(reply),
+            300..=399 => Err(S3Error::Redirect),
             401 | 403 => Err(S3Error::Denied { code: error_code(&reply) }),
             status => Err(S3Error::Status { status, code: error_code(&reply) }),
         }

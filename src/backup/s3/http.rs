@@ -127,6 +127,7 @@ fn tls_connector(ca_bundle: Option<&Path>) -> anyhow::Result<TlsConnector> {
         !roots.is_empty(),
         "there is no CA certificate for the S3 endpoint; install ca-certificates, or set AWS_CA_BUNDLE"
     );
+    #[expect(deprecated, reason = "no post-quantum key exchange; `--encrypt-to` takes post-quantum keys")]
     let config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     Ok(Arc::new(config.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth())
         .into())
