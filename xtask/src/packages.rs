@@ -115,6 +115,7 @@ const GROUPS: &[Group] = &[
     Group {
         steps: &["cluster"],
         packages: &[
+            ("age", &["/usr/bin/age"]),
             ("lvm2", &["/usr/sbin/lvm", "/sbin/lvm"]),
             ("cryptsetup-bin", &["/usr/sbin/cryptsetup", "/sbin/cryptsetup"]),
             ("btrfs-progs", &["/usr/sbin/mkfs.btrfs", "/sbin/mkfs.btrfs"]),
@@ -277,6 +278,7 @@ pub(crate) fn install_for_benchmarks() -> Result<()> {
     install()?;
     install_missing(&[
         ("linux-perf", &["/usr/bin/perf"]),
+        ("time", &["/usr/bin/time"]),
         ("nftables", &["/usr/sbin/nft"]),
         ("ceph-mon", &["/usr/bin/ceph-mon"]),
         ("ceph-osd", &["/usr/bin/ceph-osd"]),

@@ -286,6 +286,14 @@ pub(crate) const FULL: &[Step] = &[
         },
     },
     Step {
+        name: "s3",
+        heading: "backups to SeaweedFS, which micromamba installs from conda-forge",
+        work: Work::Cargo {
+            arguments: &["test", "--locked", "--release", "--test=cluster", "s3_backups::", "--", "--test-threads=1"],
+            environment: &[("SHIMAI_S3_SERVER", "seaweedfs")],
+        },
+    },
+    Step {
         name: "saturation",
         heading: "saturated disks, links and CPUs cause no failover (SHIMAI_SATURATION_SECONDS)",
         work: Work::Cargo {
@@ -402,6 +410,7 @@ pub(crate) const BENCH: &[Step] = &[
     function("watching", "the cost of health checks and scrapes", monitoring::monitoring),
     function("configuration", "990 services and 2,000 constraints beside a volume", configuration::configuration),
     function("volumes", "volume create, the pause of a snapshot, and the failover of 100 volumes", volumes::volumes),
+    function("backup", "backup and restore, compared with qemu-img (SHIMAI_BENCH_MIB)", crate::bench::backup::backup),
     cargo(
         "stalls",
         "how long writes pause when a part hangs, is slow or is far away",

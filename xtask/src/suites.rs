@@ -101,6 +101,7 @@ pub(crate) const CLUSTER: Suite = Suite {
         "faulty_links::three_copies_continue_without_a_hung_secondary",
         "hung_disks::pair_continues_without_the_hung_disk_of_its_primary",
         "voters::member_without_a_vote_serves_a_volume",
+        "s3_backups::chain_is_written_and_restored_through_cut_connections_and_error_replies",
         "partitions::isolated_primary_fails_over",
         "ecosystem::http_api::every_route_needs_its_role_and_no_change_names_a_program_or_a_path",
         "ecosystem::package::six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing",

@@ -5,6 +5,7 @@
 //! marked but does not fail the run, because machines are shared.
 
 mod affinity;
+pub(crate) mod backup;
 pub(crate) mod ceph;
 mod cluster;
 pub(crate) mod comparisons;
