@@ -50,6 +50,21 @@ fn stored_volumes_snapshots_and_backups_give_back_their_data() {
     }
 }
 
+#[test]
+fn stored_chain_continues_incrementally_and_becomes_a_new_volume() {
+    let mut site = start_fixture("volumes", &COPY_NODES[..2]);
+    let files = site.read_volume("files");
+    let output = site.retry(site.primary("files"), "backup files backups");
+    assert!(output.contains("000002: incremental"), "{output}");
+    site.retry(site.primary("files"), "restore --yes files backups");
+    assert_image(&site.read_volume("files"), &files);
+    relocate_store(&site, NEW_NODE);
+    site.start(NEW_NODE);
+    site.wait_for_members();
+    site.retry("alpha", "volume create again --from-backup backups/triple/000002");
+    assert_image(&site.read_volume("again"), &triple(2));
+}
+
 /// Compares the cluster's configuration and volumes with what the release has printed before it stopped.
 fn assert_catalog(site: &Site, released: &[Value]) {
     let configuration = site.text("configuration").replace("@DIR@/mount", site.path("mount").to_str().unwrap());

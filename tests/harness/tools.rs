@@ -71,6 +71,7 @@ const PACKAGES: &[(&str, &str)] = &[
     ("snmptrap", "snmp"),
     ("snmptrapd", "snmptrapd"),
     ("nginx", "nginx-light"),
+    ("age-keygen", "age"),
     ("curl", "curl"),
     ("promtool", "prometheus"),
     ("node", "nodejs"),

@@ -267,6 +267,8 @@ impl ModelRun {
         let line = format!("restore --yes {name} {directory}");
         self.disconnect_after_refusal(name, &line);
         self.lab.ok(self.lab.primary(name), &line);
+        self.settle();
+        self.record_new_snapshots(name);
         self.volume(name).contents[..contents.len()].copy_from_slice(&contents);
     }
 }

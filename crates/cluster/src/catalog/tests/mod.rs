@@ -9,6 +9,7 @@ mod model;
 mod node_choice;
 mod operations;
 mod requests;
+mod restores;
 #[path = "../../../../../tests/compat/samples.rs"]
 mod samples;
 mod snapshot_parts;

@@ -1,0 +1,155 @@
+//! Restores that are interrupted or stale, and new volumes from backups.
+
+use serde_json::Value;
+
+use crate::harness::clients::qemu_io;
+use crate::harness::configuration::RESOURCE;
+use crate::harness::nbd::Nbd;
+use crate::harness::node::SHIMAI;
+use crate::harness::tools::{output, run, tool};
+use crate::harness::{Cluster, Node, Options};
+use crate::volume_file_systems::Machines;
+use crate::volume_lab::{Rules, VolumeLab, under_both_rules};
+
+/// Runs a command that restores 32 MiB, and kills it among its writes, of which a socket takes about 200 KiB at a time.
+fn interrupt(node: &Node, line: &str) {
+    let mut command = tool("strace");
+    command.args(["-e", "trace=sendto", "-e", "inject=sendto:signal=KILL:when=50", SHIMAI, "--run-dir"]);
+    let result = output(command.arg(node.run_dir()).args(line.split(' ')));
+    assert_eq!(result.status.code(), None, "{}", String::from_utf8_lossy(&result.stderr));
+}
+
+/// Runs a command of `qemu-io` as soon as the volume is served.
+fn io(lab: &VolumeLab, volume: &str, command: &str) {
+    let primary = lab.primary(volume);
+    drop(lab.open(primary, volume));
+    qemu_io(&lab.uri(primary, volume), &[command]);
+}
+
+/// Creates `data` with a backup of ones, then fills it with twos. Returns the location.
+fn prepare(lab: &VolumeLab, options: &str) -> String {
+    let location = lab.scratch().join("backups").display().to_string();
+    lab.ok(0, &format!("volume create data --size 32M {options}"));
+    io(lab, "data", "write -P 1 0 32M");
+    lab.ok(lab.primary("data"), &format!("backup data {location}"));
+    io(lab, "data", "write -P 2 0 32M");
+    lab.wait_until_idle();
+    location
+}
+
+fn interrupted_restore_is_undone_by_the_next_primary(rules: Rules) {
+    let mut lab = VolumeLab::under(rules);
+    let restore =
+        format!("restore --yes data {}", prepare(&lab, if rules == Rules::Pair { "--copies 2" } else { "--copies 3" }));
+    io(&lab, "data", "write -z -u 0 128k");
+    let first = lab.primary("data");
+    interrupt(lab.node(first), &restore);
+    lab.kill(first);
+    io(&lab, "data", "read -P 0 0 128k");
+    io(&lab, "data", "read -P 2 128k 32640k");
+    let second = lab.primary("data");
+    lab.wait_for_output(second, "timeline -1", "it was interrupted");
+    assert!(lab.ok(second, &restore).contains("before-restore-2"));
+    io(&lab, "data", "read -P 1 0 32M");
+    assert_eq!(lab.open(second, "data@before-restore-2").read(1 << 20, 512).unwrap(), vec![2; 512]);
+    lab.start(first, None);
+    lab.wait_until_idle();
+    lab.assert_copies_equal("data");
+}
+
+under_both_rules!(interrupted_restore_is_undone_by_the_next_primary);
+
+#[test]
+fn half_restored_volume_is_neither_served_nor_backed_up_until_a_restore_or_a_rollback() {
+    let lab = VolumeLab::new();
+    let location = prepare(&lab, "--copies 2");
+    let restore = format!("restore --yes --no-snapshot data {location}");
+    lab.ok(0, "snapshot create data twos");
+    for (remedy, byte) in [(restore.as_str(), 1), ("snapshot rollback data twos --yes", 2)] {
+        let primary = lab.primary("data");
+        interrupt(lab.node(primary), &restore);
+        lab.wait_for_output(primary, "why data", "its data is incomplete");
+        for export in ["data", "data/exclusive"] {
+            assert!(Nbd::open(&lab.socket(primary, "data"), export).is_err(), "{export}");
+        }
+        assert!(lab.refused(primary, &format!("backup data {location}")).contains("has not finished"));
+        lab.ok(primary, remedy);
+        io(&lab, "data", &format!("read -P {byte} 0 32M"));
+    }
+}
+
+#[test]
+fn older_backup_than_the_cluster_knows_must_be_named() {
+    let lab = VolumeLab::new();
+    let (location, primary) = (prepare(&lab, "--copies 2"), lab.primary("data"));
+    lab.ok(primary, &format!("backup data {location}-newer"));
+    for command in ["restore --yes data", "volume create trial --from-backup"] {
+        let error = lab.refused(primary, &format!("{command} {location}/data"));
+        assert!(error.contains("-newer/data/000001"), "{error}");
+    }
+    lab.ok(primary, &format!("restore --yes data {location}/data/000001"));
+    io(&lab, "data", "read -P 1 0 32M");
+}
+
+#[test]
+fn another_cluster_creates_the_volume_as_described_after_an_interrupted_attempt() {
+    let mut lost = VolumeLab::new();
+    let location = prepare(&lost, "--copies 3 --label team=a ping-int=7 cram-hmac-alg=sha1 shared-secret=sesame");
+    (0..3).for_each(|side| lost.kill(side));
+    let listed = run(std::process::Command::new(SHIMAI).args(["backups", &location, "--json"]));
+    assert_eq!(serde_json::from_str::<Value>(&listed).unwrap()[0]["description"]["copies"], 3);
+    assert!(!listed.contains("sesame"), "{listed}");
+
+    let (lab, create) = (VolumeLab::new(), format!("volume create data --from-backup {location} --size 40M"));
+    assert!(lab.refused(2, &format!("{create} --nodes alpha,bravo")).contains("gets no copy"));
+    interrupt(lab.node(2), &create);
+    lab.wait_for_output(1, "why data", "volume create data --from-backup");
+    lab.ok(1, &create);
+    io(&lab, "data", "read -P 1 0 32M");
+    lab.wait_until_idle();
+    let volume: Value = serde_json::from_str(&lab.ok(1, "volume show data --json")).unwrap();
+    assert!(
+        volume["size"] == 40 << 20 && volume["labels"]["team"] == "a" && volume["options"]["net.ping-int"] == "7",
+        "{volume}"
+    );
+    assert_eq!(lab.copies("data").len(), 3);
+    lab.fill("data", 3);
+    assert!(lab.refused(1, &create).contains("exists already"));
+    lab.ok(1, &format!("{create} --if-not-exists"));
+    assert_eq!(lab.size_and_fill("data").1, 3);
+}
+
+#[test]
+fn restored_xfs_is_mounted_before_its_origin_also_on_a_volume_that_had_ext4() {
+    let cluster = Machines::new();
+    cluster.sh(
+        0,
+        "set -e; shimai volume create data --size 300M --copies 1 --nodes alpha --mount /srv/data --fs xfs
+        shimai volume create trial --size 300M --copies 1 --nodes alpha --mount /srv/trial --fs ext4
+        echo kept >/srv/data/file
+        shimai resource disable data-mount trial-mount --wait
+        shimai backup data /srv/backups
+        shimai restore --yes --no-snapshot trial /srv/backups/data
+        shimai resource enable trial-mount --wait; shimai resource enable data-mount --wait",
+    );
+    cluster.wait(0, "cmp /srv/data/file /srv/trial/file");
+}
+
+#[test]
+fn unfinished_restore_of_a_res_resource_is_reported_after_a_restart() {
+    let mut cluster = Cluster::with_primary(Options::default());
+    let location = cluster.scratch().display().to_string();
+    let restore = ["restore", "--yes", RESOURCE, &location];
+    let is_reported = |node: &Node| node.shimai(&["why", RESOURCE]).out.contains("has not finished");
+    qemu_io(&cluster.a.nbd_uri(0), &["write -P 1 0 32M"]);
+    cluster.a.ok(&["backup", RESOURCE, &location]);
+    interrupt(&cluster.a, &restore.join(" "));
+    cluster.a.kill9();
+    cluster.a.start();
+    cluster.a.up();
+    cluster.wait_in_sync();
+    assert!(is_reported(&cluster.a));
+    cluster.a.ok(&["primary", RESOURCE]);
+    cluster.a.ok(&restore);
+    assert!(!is_reported(&cluster.a));
+}

@@ -1,0 +1,185 @@
+//! Backups to an S3 server whose connections break and whose replies fail, and their encryption.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::harness::clients::qemu_io;
+use crate::harness::configuration::RESOURCE;
+use crate::harness::disks::{read_at, write_at};
+use crate::harness::tools::{ended, kill, output, run, spawn, tool};
+use crate::harness::wait::until;
+use crate::harness::{Cluster, LONG, Node, Options};
+use crate::s3_server::{S3Server, SECRETS};
+use crate::volume_lab::VolumeLab;
+
+fn assert_prints(mut command: Command, expected: &str) {
+    let text = run(&mut command);
+    assert!(text.contains(expected), "{text}");
+}
+
+fn assert_fails(mut command: Command, expected: &str) {
+    let result = output(&mut command);
+    let text = String::from_utf8_lossy(&result.stderr);
+    assert!(!result.status.success() && text.contains(expected), "{command:?}: {text}");
+    assert!(!SECRETS.iter().chain(&["AGE-SECRET"]).any(|secret| text.contains(secret)), "{text}");
+}
+
+fn contents(node: &Node, volume: usize) -> Vec<u8> {
+    read_at(&node.disks[volume], 0, node.status().volumes[volume].size_sectors as usize * 512)
+}
+
+/// Makes the files `NAME.key` and `NAME.pub`.
+fn make_key(s3: &S3Server, name: &str) {
+    for line in [format!("-o {name}.key"), format!("-y -o {name}.pub {name}.key")] {
+        run(tool("age-keygen").args(line.split(' ')).current_dir(&s3.dir));
+    }
+}
+
+#[test]
+fn chain_is_written_and_restored_through_cut_connections_and_error_replies() {
+    let cluster = Cluster::with_primary(Options { volumes: 2, disk_mib: 24, ..Options::default() });
+    let (node, mut s3) = (&cluster.a, S3Server::start(&cluster.a));
+    let [backup, restore] = ["backup", "restore --yes"].map(|verb| format!("{verb} {RESOURCE} s3://vault/a+ü"));
+    s3.ask(&format!("fill-page a+ü/{RESOURCE}"));
+    qemu_io(&node.nbd_uri(0), &["write -P 1 0 9M", "write -P 2 11M 9M"]);
+    s3.inject(&["lose-reply PUT.*/lock", "500 continuation-token", "503 POST.*uploads", "cut-request partNumber=2"]);
+    s3.inject(&["lose-reply partNumber=1", "200 POST.*uploadId", "lose-reply POST.*uploadId"]);
+    assert_prints(s3.shimai(node, &backup), "000001: full");
+    qemu_io(&node.nbd_uri(0), &["write -z 1M 1M", "write -P 3 22M 4k"]);
+    qemu_io(&node.nbd_uri(1), &["write -P 4 0 4k"]);
+    assert_prints(s3.shimai(node, &backup), "000002: incremental, 1152 KiB");
+    let expected = [0, 1].map(|volume| contents(node, volume));
+
+    // The verification reads the right data, and the copy does not.
+    qemu_io(&node.nbd_uri(0), &["write -P 9 0 23M"]);
+    s3.inject(&["none 000001/volume-0.*bytes=262144-", "garble 000001/volume-0.*bytes=262144-"]);
+    assert_fails(s3.shimai(node, &restore), "only partly restored");
+    s3.inject(&["cut-reply 000001/volume-0.*bytes=262144-", "429 GET.*000002/volume-1"]);
+    assert_prints(s3.shimai(node, &restore), "was restored from s3://vault/a+ü/");
+    assert!([0, 1].map(|volume| contents(&cluster.b, volume)) == expected);
+    s3.ask("download");
+    let image = format!("vault/a+ü/{RESOURCE}/000002/volume-0.qcow2");
+    run(tool("qemu-img").args(["convert", &image, "raw"]).current_dir(&s3.dir));
+    assert!(fs::read(s3.dir.join("raw")).unwrap() == expected[0]);
+
+    assert_prints(s3.shimai(node, &format!("{backup} --keep 1")), "old backups deleted: 2");
+    let left =
+        ["000003/volume-0.qcow2", "000003/volume-1.qcow2", "last-begun"].map(|it| format!("a+ü/{RESOURCE}/{it}"));
+    assert_eq!(["keys", "uploads", "faults"].map(|it| s3.ask(it)), [left.join(" ").as_str(), "", ""]);
+}
+
+#[test]
+fn second_writer_overwrites_nothing_and_aborted_uploads_are_removed() {
+    let cluster = Cluster::with_primary(Options { disk_mib: 16, ..Options::default() });
+    let (node, mut s3, backup) = (&cluster.a, S3Server::start(&cluster.a), format!("backup {RESOURCE} s3://vault"));
+    let (log, image) = (s3.dir.join("backup.log"), format!("{RESOURCE}/000001/volume-0.qcow2"));
+    s3.inject(&["403 partNumber"]);
+    assert_fails(s3.shimai(node, &backup), "denied the request");
+    assert_eq!(s3.ask("uploads"), "");
+
+    s3.inject(&["hold POST.*uploadId"]);
+    let mut first = spawn(&mut s3.shimai(node, &backup), &log);
+    s3.wait_for_faults();
+    assert_fails(s3.shimai(node, &backup), "another backup is being written");
+    s3.ask(&format!("put {image} of a writer that has lost the lock"));
+    s3.ask("release");
+    assert_eq!(ended("the backup", &mut first, LONG), Some(20));
+    s3.ask("download");
+    assert_eq!(fs::read(s3.dir.join("vault").join(image)).unwrap(), b"of a writer that has lost the lock");
+
+    s3.inject(&["hold partNumber"]);
+    let mut killed = spawn(&mut s3.shimai(node, &backup), &log);
+    s3.wait_for_faults();
+    kill(&mut killed);
+    assert_eq!(s3.ask("uploads"), format!("{RESOURCE}/000002/volume-0.qcow2"));
+    s3.ask(&format!("start-upload {RESOURCE}/foreign"));
+    s3.ask(&format!(r#"put {RESOURCE}/lock {{"owner":1,"renewals":0,"seconds":1}}"#));
+    assert_prints(s3.shimai(node, &backup), "000002: full");
+    assert_eq!(s3.ask("uploads"), format!("{RESOURCE}/foreign"));
+
+    s3.inject(&["none PUT.*/lock", "unconditional PUT.*/lock"]);
+    assert_fails(s3.shimai(node, &backup), "ignores If-None-Match");
+    s3.inject(&["307 GET"]);
+    assert_fails(s3.shimai(node, &backup), "does not follow");
+    assert!(!s3.ask("requests").contains("redirected"));
+    assert_fails(s3.shimai(node, &backup.replace("s3:", "ftp:")), "URL scheme ftp");
+    assert_fails(s3.shimai(node, &backup.replace("//", &format!("//{}@", SECRETS.join(":")))), "invalid S3 location");
+    let over_tls = |variables: &[(&str, &str)]| {
+        let mut command = s3.shimai(node, "backups s3://vault");
+        command.env("AWS_ENDPOINT_URL", "https://127.0.0.1:9443").envs(variables.iter().copied());
+        command
+    };
+    assert_fails(over_tls(&[]), "certificate");
+    assert_prints(over_tls(&[("AWS_CA_BUNDLE", "cert.pem")]), "000002");
+}
+
+#[test]
+fn encrypted_chain_is_restored_by_shimai_and_by_the_commands_of_the_guide() {
+    let cluster = Cluster::with_primary(Options { disk_mib: 16, ..Options::default() });
+    let (node, mut s3) = (&cluster.a, S3Server::start(&cluster.a));
+    let [backup, restore] = ["backup", "restore --yes"].map(|verb| format!("{verb} {RESOURCE} s3://vault"));
+    make_key(&s3, "backup");
+    make_key(&s3, "other");
+    for (write, kind) in [("write -P 1 0 9M", ": full"), ("write -P 2 12M 4k", ": incremental")] {
+        qemu_io(&node.nbd_uri(0), &[write]);
+        assert_prints(s3.shimai(node, &format!("{backup} --encrypt-to backup.pub")), kind);
+    }
+    let expected = contents(node, 0);
+    qemu_io(&node.nbd_uri(0), &["write -P 9 0 15M"]);
+    assert_fails(s3.shimai(node, &backup), "the previous backup is encrypted");
+    assert_fails(s3.shimai(node, &format!("{backup} --encrypt-to backup.key")), "a secret key");
+    assert_fails(s3.shimai(node, &restore), "with --identity");
+    assert_fails(s3.shimai(node, &format!("{restore} --identity other.key")), "not encrypted to a key");
+    assert_prints(s3.shimai(node, &format!("{restore} --identity backup.key")), "was restored");
+    assert!(contents(node, 0) == expected);
+
+    s3.ask("download");
+    run(tool("cp").args(["-r", &format!("vault/{RESOURCE}"), "data"]).current_dir(&s3.dir));
+    let blocks = include_str!("../../docs/guide/backup.md").split("```");
+    let script = blocks.filter_map(|block| block.strip_prefix("sh\n")).find(|block| block.contains("age --decrypt"));
+    run(tool("sh").args(["-ec", script.unwrap()]).current_dir(&s3.dir));
+    assert!(fs::read(s3.dir.join("data.raw")).unwrap() == expected);
+
+    // The retention finds damage without a secret key.
+    let to_directory = || s3.shimai(node, &format!("backup {RESOURCE} vault --keep 2 --encrypt-to other.pub"));
+    assert_prints(to_directory(), "000003: full");
+    write_at(&s3.dir.join(format!("vault/{RESOURCE}/000003/volume-0.qcow2.age")), 1 << 20, &[0; 16]);
+    assert_fails(to_directory(), "000003/volume-0.qcow2.age: its checksum is wrong");
+    assert_fails(
+        s3.shimai(node, &format!("restore -d {RESOURCE} vault/{RESOURCE}/000004 --identity other.key")),
+        "nothing was restored",
+    );
+}
+
+#[test]
+fn scheduled_backup_becomes_a_new_volume_and_leaves_no_credentials_behind() {
+    let mut lab = VolumeLab::unjoined(1, None);
+    let s3 = S3Server::start(lab.node(0));
+    lab.kill(0);
+    let variables = [
+        ("AWS_ACCESS_KEY_ID", SECRETS[0]),
+        ("AWS_SECRET_ACCESS_KEY", SECRETS[1]),
+        ("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:9000"),
+    ];
+    lab.nodes[0].environment.extend(variables.map(|(name, value)| (name, value.to_owned())));
+    lab.start(0, None);
+    lab.ok(0, &format!("cluster init lab --address {}", crate::harness::network::address(0)));
+    lab.wait_for_members();
+    lab.ok(0, "volume create data --size 8M --copies 1");
+    lab.fill("data", 7);
+    make_key(&s3, "backup");
+    let shimai = |line: &str| s3.shimai(lab.node(0), line);
+    run(&mut shimai("schedule create data backup --every 2s --to s3://vault/lab --encrypt-to backup.pub"));
+    until("the schedule has continued its chain", LONG, || {
+        let listed: Value = serde_json::from_str(&run(&mut shimai("backups s3://vault/lab --json"))).unwrap();
+        let is_done = listed[1]["is-encrypted"] == true && listed[1]["is-full"] == false;
+        is_done.then_some(()).ok_or_else(|| format!("{listed} {}", lab.ok(0, "schedule list")))
+    });
+    lab.ok(0, "schedule delete data backup");
+    run(&mut shimai("volume create again --from-backup s3://vault/lab/data/000002 --identity backup.key"));
+    assert_eq!(lab.size_and_fill("again"), (8 << 20, 7));
+    let found = output(tool("grep").args(["-rlF", "-e", SECRETS[0], "-e", SECRETS[1]]).arg(&lab.node(0).dir));
+    assert_eq!(String::from_utf8_lossy(&found.stdout), "");
+}
