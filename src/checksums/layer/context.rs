@@ -19,6 +19,8 @@ pub(super) struct Shared {
     pub(super) unsent: VecDeque<(IoId, Io)>,
     /// The size of the volume, which may end inside a block.
     pub(super) volume_bytes: u64,
+    /// The number of writes and flushes that have failed.
+    pub(super) failures: u64,
 }
 
 /// What a job holds until it ends.

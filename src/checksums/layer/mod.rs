@@ -142,6 +142,7 @@ impl Layer {
         if !Mutant::SureAfterFailedFlush.active() {
             self.table.on_flush_failed();
         }
+        self.shared.failures += 1;
         self.shared.recent.forget(&(0..u64::MAX));
         for (_, job) in &mut self.jobs {
             job.must_fail |= match &job.work {
@@ -264,7 +265,9 @@ impl Layer {
     fn plan(&mut self, request: Request, crcs: &mut Vec<u32>) -> (Range<u64>, Work) {
         let mut write = |io: Io, is_healing| (blocks_of(&io.bytes()), Work::Write(Write::new(io, is_healing, crcs)));
         let (blocks, job) = match request {
-            Request::Data(io @ Io::Read { .. }) => return (blocks_of(&io.bytes()), Work::Read(Read::new(io.bytes()))),
+            Request::Data(io @ Io::Read { .. }) => {
+                return (blocks_of(&io.bytes()), Work::Read(Read::new(io.bytes(), self.shared.failures)));
+            }
             Request::Data(io) => return write(io, false),
             Request::Amend(Amendment::Heal { first, payload }) => {
                 let fua = !Mutant::HealingWriteWithoutFua.active();
@@ -323,6 +326,7 @@ impl Layer {
         let Job { ticket, work, held: Held { span, lock, mut crcs, .. }, .. } = self.jobs.remove(key);
         let may_be_torn = result.is_err() && matches!(&work, Work::Write(write) if write.has_started());
         if may_be_torn && !Mutant::SureAfterFailedWrite.active() {
+            self.shared.failures += 1;
             self.table.distrust(&span);
         }
         self.table.unpin(&span, matches!(work, Work::Write(_)));

@@ -23,6 +23,8 @@ pub(super) struct Read {
     bytes: Range<u64>,
     /// The whole blocks that contain `bytes`.
     data: Bytes,
+    /// The count of failures before `data` was read. After a later one, the data must not prove a hint.
+    failures: u64,
     stage: Stage,
 }
 
@@ -36,8 +38,8 @@ enum Stage {
 }
 
 impl Read {
-    pub(super) fn new(bytes: Range<u64>) -> Self {
-        Self { bytes, data: Bytes::new(), stage: Stage::Reading }
+    pub(super) fn new(bytes: Range<u64>, failures: u64) -> Self {
+        Self { bytes, data: Bytes::new(), failures, stage: Stage::Reading }
     }
 
     pub(super) fn is_storing(&self) -> bool {
@@ -49,6 +51,10 @@ impl Read {
         let findings = loop {
             self.stage = match &mut self.stage {
                 Stage::Reading => self.read(cx).map(|()| Stage::Comparing)?,
+                Stage::Comparing | Stage::Judging if self.failures != cx.shared.failures => {
+                    self.failures = cx.shared.failures;
+                    Stage::ReadingAgain
+                }
                 Stage::Comparing => {
                     let findings = compare(cx.table, &cx.held.span, &cx.held.crcs)?;
                     if findings.iter().all(|finding| finding.entry == Entry::Unknown) {

@@ -53,6 +53,28 @@ fn trimming_a_new_volume_and_zeroing_added_space_write_no_table() {
 }
 
 #[test]
+fn unflushed_zeroes_over_unknown_blocks_may_be_lost() {
+    let mut rig = Rig::new(0, 0);
+    rig.run(zeroes(2, false));
+    rig.drain();
+    rig.lose_power();
+    assert_eq!(rig.check(1), Some(Entry::Unknown));
+}
+
+#[test]
+fn a_read_from_before_a_failed_write_proves_no_hint() {
+    let mut rig = written(0);
+    rig.run(write(bytes_of(2..3), 2));
+    rig.submit(Request::Data(Io::read(bytes_of(1..2))));
+    rig.submit(write(bytes_of(1..2), 2));
+    (0..2).for_each(|index| rig.advance(index));
+    rig.in_flight[1].2 = Some(Err(IoFailed));
+    rig.advance(1);
+    assert!(rig.finish().is_err() && rig.finish().is_ok());
+    assert_eq!(rig.check(1), Some(Entry::Hint(crc(1))));
+}
+
+#[test]
 fn bad_blocks_are_listed_after_a_clean_restart_without_a_read() {
     let mut rig = damaged(0);
     rig.amend(Amendment::CloseAll);
