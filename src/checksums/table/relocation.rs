@@ -30,6 +30,8 @@ pub(super) struct Relocation {
     target: Anchor,
     next_region: u64,
     step: Step,
+    /// True if a failed flush may have left the open regions different at the two places.
+    may_differ: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +48,7 @@ enum Step {
 impl Table {
     /// Starts a move to a place that does not overlap the current one.
     pub(in crate::checksums) fn begin_move(&mut self, target: Anchor) {
-        self.relocation = Some(Relocation { target, next_region: 0, step: Step::Next });
+        self.relocation = Some(Relocation { target, next_region: 0, step: Step::Next, may_differ: false });
         self.regions.rewrite(target.regions());
         self.has_work = true;
     }
@@ -68,6 +70,9 @@ impl Table {
         if let Some(relocation) = &mut self.relocation {
             (self.anchor, relocation.step, self.has_work) = (relocation.target, Step::Leaving, true);
             self.transfers.leave_old_place();
+            if relocation.may_differ {
+                self.on_flush_failed();
+            }
         }
     }
 
@@ -83,7 +88,7 @@ impl Table {
     /// Starts again with the first region, because a failed flush may have lost the copies.
     pub(super) fn repeat_copies(&mut self) {
         if let Some(relocation) = &mut self.relocation {
-            relocation.next_region = 0;
+            (relocation.next_region, relocation.may_differ) = (0, true);
             if let Step::Flushing(_) = relocation.step {
                 (relocation.step, self.has_work) = (Step::Next, true);
             }

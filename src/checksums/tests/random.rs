@@ -218,7 +218,7 @@ impl Run {
 }
 
 fn run_seeds(faults: Faults) {
-    for seed in 0..std::env::var("SHIMAI_CHECKSUM_SEEDS").map_or(40, |seeds| seeds.parse().unwrap()) {
+    for seed in 0..std::env::var("SHIMAI_CHECKSUM_SEEDS").map_or(80, |seeds| seeds.parse().unwrap()) {
         assert!(std::panic::catch_unwind(|| Run::run(seed, faults)).is_ok(), "seed {seed}");
     }
 }
