@@ -1,6 +1,8 @@
 //! The type of a step, and the tables of the long runs, the benchmarks and the release files. `tiers` has the test tiers.
 
-use crate::bench::{ceph, comparisons, configuration, copies, defaults, mirror, monitoring, scaling, volumes};
+use crate::bench::{
+    ceph, checksums, comparisons, configuration, copies, defaults, mirror, monitoring, scaling, volumes,
+};
 use crate::run::Scope;
 use crate::suites::{SKIP_LARGE_CONFIGURATIONS, SKIP_REPORTS, SKIP_SATURATION, SKIP_STALL_TIMES, Suite};
 use crate::tiers::{self, ECOSYSTEM_PACKAGES, SKIP_UNITS, SKIP_WORKLOADS};
@@ -182,6 +184,11 @@ pub(crate) const FULL: &[Step] = &[
             environment: &[],
         },
     },
+    cargo(
+        "checksum-mutants",
+        "mutants that the tests of the checksum layer must find",
+        &["test", "--locked", "--lib", "--features=mutants", "checksums::tests::suite_finds_every_mutant"],
+    ),
     Step {
         name: "mutants",
         heading: "mutants that the simulator must find, each within its budget of seeds",
@@ -398,6 +405,7 @@ pub(crate) const BENCH: &[Step] = &[
     function("defaults", "writes, resyncs and recovery with nothing tuned (SHIMAI_BENCH_MIB)", defaults::defaults),
     function("sparse", "a nearly unwritten volume of 1 TiB", defaults::sparse),
     function("tls", "the CPU cost of a created volume's TLS", defaults::tls),
+    function("checksums", "the cost of block checksums (SHIMAI_BENCH_MIB)", checksums::checksums),
     function("ceph", "three copies, compared with Ceph RBD", ceph::ceph),
     function("peers", "request cost, compared with other NBD servers (SHIMAI_BENCH_ROUNDS)", comparisons::peers),
     function("threads", "the back end without io_uring, compared with the same servers", comparisons::threads),

@@ -7,6 +7,7 @@
 mod affinity;
 pub(crate) mod backup;
 pub(crate) mod ceph;
+pub(crate) mod checksums;
 mod cluster;
 pub(crate) mod comparisons;
 pub(crate) mod configuration;
