@@ -7,7 +7,7 @@ use crate::cluster::catalog::DiskRole;
 /// What is known about the data on a disk, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Condition {
-    /// A blank copy, or one whose resync was interrupted.
+    /// A blank copy, or one whose resync or restore was interrupted.
     Inconsistent,
     /// A disk without a description, which may be a copy or a snapshot.
     Undescribed,
@@ -40,6 +40,7 @@ pub(crate) fn condition(disk: &FoundDisk, all: &[FoundDisk]) -> Condition {
     match disk.role() {
         Some(DiskRole::Snapshot { .. }) => Condition::Snapshot,
         _ if disk.metadata.is_some_and(|it| !it.is_consistent) => Condition::Inconsistent,
+        Some(DiskRole::Copy { settings, .. }) if settings.restore.is_some() => Condition::Inconsistent,
         None => Condition::Undescribed,
         _ if disk.metadata.is_some_and(|it| !it.is_up_to_date) => Condition::Behind,
         _ if verdicts.max().is_some_and(|(_, is_in_sync)| is_in_sync) => Condition::InSync,

@@ -72,6 +72,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/clients.md", 7),
     ("docs/guide/cluster.md", 11),
     ("docs/guide/copies.md", 6),
+    ("docs/guide/disaster-recovery.md", 5),
     ("docs/guide/examples.md", 7),
     ("docs/guide/fencing.md", 5),
     ("docs/guide/migration.md", 1),

@@ -32,6 +32,7 @@ pub(in crate::daemon) fn find(
     let mut chosen = choose(&found, node.name(), request)?.clone();
     let disk = records[&chosen.id].clone();
     open(node, catalog, &disk, &mut chosen)?;
+    let condition = condition(&chosen, &found);
     let (mut settings, copies) = match chosen.role() {
         Some(DiskRole::Copy { settings, copies, .. }) => (Volume::clone(settings), *copies),
         _ => (build!(Volume { uses_member_tls: true }), DEFAULT_COPIES),
@@ -40,8 +41,9 @@ pub(in crate::daemon) fn find(
     if chosen.metadata.is_some_and(|metadata| metadata.has_checksums) {
         settings.options.insert("disk.checksums".into(), "on".into());
     }
-    // Under another name, the services and schedules would compete with those of the original.
-    let is_bare = request.bare || chosen.volume() != request.volume;
+    // Under another name, the services and schedules would compete with those of the original. Mixed data must not be
+    // mounted, or replace good snapshots and backups.
+    let is_bare = request.bare || chosen.volume() != request.volume || condition == Condition::Inconsistent;
     if is_bare {
         (settings.mount, settings.vip, settings.schedules, settings.named_schedules) = Default::default();
         settings.options.retain(|key, _| !key.starts_with("handlers."));
@@ -58,10 +60,7 @@ pub(in crate::daemon) fn find(
         DiskRole::Copy { .. } => None,
     });
     let (snapshots, nodes) = (snapshots.collect(), request.nodes.clone());
-    Ok((
-        build!(Import { node: node.name().into(), disk, settings, snapshots, nodes, copies }),
-        condition(&chosen, &found),
-    ))
+    Ok((build!(Import { node: node.name().into(), disk, settings, snapshots, nodes, copies }), condition))
 }
 
 fn scan(node: &Node, catalog: &Catalog, only: Option<&str>) -> Result<UnusedDisks, CatalogError> {

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::{MetadataLocation, OfflineError, with_device};
+use crate::checksums::Anchor;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::layout::{Placement, superblock_offset};
 use crate::metadata::superblock::{DeviceFlags, Superblock, UnverifiedSuperblock};
@@ -32,7 +33,7 @@ pub(crate) fn read_found_metadata(path: &Path) -> Option<FoundMetadata> {
         size: superblock.effective_size_sectors * SECTOR_BYTES,
         is_consistent: superblock.flags.contains(DeviceFlags::CONSISTENT),
         is_up_to_date: superblock.flags.contains(DeviceFlags::WAS_UP_TO_DATE),
-        has_checksums: block[0xE40] != 0,
+        has_checksums: Anchor::decode(&block).is_some(),
     })
 }
 

@@ -124,6 +124,7 @@ fn settings_of(volume: &Volume) -> Volume {
         schedules: volume.schedules.clone(),
         named_schedules: volume.named_schedules.clone(),
         labels: volume.labels.clone(),
+        restore: volume.restore.clone().filter(|restore| restore.stage != super::RestoreStage::Saving),
         ..Volume::default()
     };
     // LVM shows tags in its reports and logs. The members' certificates take the place of the secret.
