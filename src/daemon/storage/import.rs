@@ -38,8 +38,9 @@ pub(in crate::daemon) fn find(
         _ => (build!(Volume { uses_member_tls: true }), DEFAULT_COPIES),
     };
     (settings.size, settings.pool) = (chosen.size().unwrap_or_default(), disk.pool.clone().unwrap_or_default());
+    settings.options.remove(crate::cluster::catalog::CHECKSUM_DISK_OPTION);
     if chosen.metadata.is_some_and(|metadata| metadata.has_checksums) {
-        settings.options.insert("disk.checksums".into(), "on".into());
+        settings.set_checksums(true);
     }
     // Under another name, the services and schedules would compete with those of the original. Mixed data must not be
     // mounted, or replace good snapshots and backups.
@@ -91,9 +92,10 @@ fn choose<'a>(found: &'a [FoundDisk], node: &str, request: &ImportVolume) -> Res
     let is_copy = |disk: &FoundDisk| disk.volume() == name && matches!(disk.role(), Some(DiskRole::Copy { .. }));
     // A disk without a description may be the newer one, from a rollback just before the end.
     let has_label = |label: &str| label == name || found.iter().any(|it| is_copy(it) && it.label == label);
+    let is_raw_file = |disk: &FoundDisk| disk.modified.is_some() && disk.metadata.is_none();
     let is_candidate = |disk: &&FoundDisk| match request.disk {
         Some(id) => disk.id.0 == id.0,
-        None => is_copy(disk) || disk.description.is_none() && has_label(&disk.label),
+        None => is_copy(disk) || disk.description.is_none() && has_label(&disk.label) && !is_raw_file(disk),
     };
     let error = match (&found.iter().filter(is_candidate).collect::<Vec<_>>()[..], request.disk) {
         ([only], _) => return Ok(only),
@@ -124,16 +126,19 @@ fn open(node: &Node, catalog: &Catalog, disk: &Disk, chosen: &mut FoundDisk) -> 
     if !storage.is_directory() {
         storage.activate(disk)?;
     }
-    if read_found_metadata(&chosen.path).is_none() {
+    if read_found_metadata(&chosen.path).is_none() && matches!(chosen.role(), Some(DiskRole::Copy { .. })) {
         // After an interrupted grow, the metadata is at the old end. No volume has this minor.
         let location = MetadataLocation { path: chosen.path.clone(), placement: Placement::Internal };
-        check_resize(&location, node.run_dir(), u32::MAX, false).map_err(|error| {
-            CatalogError::new(format!(
-                "{error}; the disk begins with a raw image, which you can copy into a new volume"
-            ))
-        })?;
+        if let Err(error) = check_resize(&location, node.run_dir(), u32::MAX, false) {
+            tracing::warn!("{error}");
+        }
     }
     chosen.metadata = read_found_metadata(&chosen.path);
+    if chosen.metadata.is_none() || matches!(chosen.role(), Some(DiskRole::Snapshot { .. })) {
+        return Err(CatalogError::new(format!(
+            "{path} is a snapshot or has no usable metadata; import a copy of its volume, or copy the raw image at its start into a new volume"
+        )));
+    }
     Ok(())
 }
 

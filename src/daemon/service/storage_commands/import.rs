@@ -94,8 +94,7 @@ fn advise_bare(error: CatalogError, name: &str, found: &Import) -> CatalogError 
 fn risk(condition: Condition, path: &str) -> Option<String> {
     Some(match condition {
         Condition::InSync => return None,
-        Condition::Behind => format!("{path} was not in sync, and may lack acknowledged writes"),
-        Condition::Snapshot => format!("{path} is a snapshot, which lacks all later writes and becomes writable"),
+        Condition::Behind | Condition::Snapshot => format!("{path} was not in sync, and may lack acknowledged writes"),
         Condition::Undescribed => {
             format!("{path} has no description, so it may be a snapshot or lack acknowledged writes")
         }
