@@ -23,11 +23,23 @@ pub(super) struct Audits {
     /// The regions that wait for their page writes in flight.
     draining: Vec<u64>,
     reading: Vec<u64>,
+    /// Those of `reading` whose table may have lost writes since the read began.
+    outdated: BTreeSet<u64>,
 }
 
 impl Audits {
     pub(super) fn includes(&self, region: u64) -> bool {
         self.all.contains(&region)
+    }
+
+    /// Ends a region's read. Returns false if the read must be repeated.
+    pub(super) fn end_read(&mut self, region: u64) -> bool {
+        self.reading.retain(|other| *other != region);
+        if self.outdated.remove(&region) {
+            self.draining.push(region);
+            return false;
+        }
+        self.all.remove(&region)
     }
 
     pub(super) fn hold_writes(&self, region: u64) -> bool {
@@ -78,6 +90,7 @@ impl Table {
         for region in self.regions.unclosed().collect::<Vec<_>>() {
             self.distrust_region(region);
         }
+        self.audits.outdated.extend(&self.audits.reading);
         self.repeat_copies();
     }
 
@@ -105,8 +118,6 @@ impl Table {
     }
 
     pub(super) fn on_region_read(&mut self, region: u64, bytes: &[u8]) {
-        self.audits.all.remove(&region);
-        self.audits.reading.retain(|other| *other != region);
         let state = &mut self.regions[region];
         let (pages, found) = Page::decode_region(&self.anchor, region, bytes, state.zero_blocks);
         let is_recovery = std::mem::replace(&mut state.contents, Contents::Current) == Contents::Unrecovered;

@@ -142,8 +142,10 @@ impl Table {
             Some(Purpose::WritePages(pages)) => self.on_pages_written(pages),
             Some(Purpose::WriteMapPage) => self.regions.on_page_written(),
             Some(Purpose::AuditRegion(region)) => {
-                self.on_region_read(region, &bytes);
-                self.copy_region(region, bytes);
+                if self.audits.end_read(region) {
+                    self.on_region_read(region, &bytes);
+                    self.copy_region(region, bytes);
+                }
             }
             Some(Purpose::CopyRegion) => self.on_region_copied(),
             None => {}
