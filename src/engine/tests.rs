@@ -1,6 +1,7 @@
 //! End-to-end tests of whole resources on this machine, with files as disks, 127.0.0.0/8 as the network, and real NBD
 //! clients.
 
+mod checksum_disk;
 mod client;
 mod node;
 mod single_node;

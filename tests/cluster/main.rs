@@ -16,6 +16,7 @@ mod agent_output;
 mod agents;
 mod alerts;
 mod attachments;
+mod backup_checksums;
 mod checksums;
 mod commands;
 mod copies;

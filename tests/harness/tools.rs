@@ -59,6 +59,7 @@ const PACKAGES: &[(&str, &str)] = &[
     ("script", "bsdutils"),
     ("fsck.ext4", "e2fsprogs"),
     ("blkdiscard", "util-linux"),
+    ("fallocate", "util-linux"),
     ("blockdev", "util-linux"),
     ("dmsetup", "dmsetup"),
     ("unshare", "util-linux"),
