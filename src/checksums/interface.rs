@@ -164,6 +164,7 @@ pub(crate) enum Request {
 pub(crate) enum Outcome {
     Done,
     Read(Bytes, Vec<Finding>),
+    /// The entry of each block, or a single one that all blocks have.
     Entries(Vec<Entry>),
     Holes(Vec<Range<u64>>),
 }

@@ -26,6 +26,12 @@ impl TableReader {
         matches!(self.records.get(region as usize), Some(Record::Open { .. }))
     }
 
+    /// True if all blocks of the region are zeroes or unknown, so that any hole in it may be skipped.
+    #[must_use]
+    pub fn is_blank(&self, region: u64) -> bool {
+        matches!(self.records.get(region as usize), Some(Record::Blank { .. }))
+    }
+
     /// The entries of [`Anchor::blocks_of_region`]. `read` returns a byte range of the disk.
     ///
     /// # Errors
@@ -89,6 +95,12 @@ impl TableWriter {
         }
         *record = Record::Closed { digest, has_bad: entries.iter().any(|entry| entry.is_bad()) };
         Some((self.anchor.region_bytes(region).start, bytes))
+    }
+
+    /// Sets all entries of a region to sure zeroes, which needs no write.
+    pub(crate) fn set_zeroes(&mut self, region: u64) {
+        let blocks = self.anchor.blocks_of_region(region);
+        self.records[region as usize] = Record::Blank { zero_blocks: (blocks.end - blocks.start) as u16 };
     }
 
     /// Returns the offset and the bytes of the map.

@@ -63,6 +63,9 @@ impl TableJob {
                 cx.table.verify(&span)?;
                 cx.table.fetch(&span)?;
                 cx.shared.locks.wait_for_entries(&span.blocks)?;
+                if let Some(entry) = cx.table.common_entry(&span) {
+                    return Ok(Outcome::Entries(vec![entry]));
+                }
                 let mut entries = Vec::with_capacity((span.blocks.end - span.blocks.start) as usize);
                 cx.table.visit(&span, |_, entry| entries.push(entry));
                 return Ok(Outcome::Entries(entries));

@@ -142,6 +142,14 @@ impl Table {
         span.regions.clone().all(|region| self.regions[region].contents == Contents::Blank)
     }
 
+    /// The entry that all blocks of a span have, if it is within one blank region.
+    pub(in crate::checksums) fn common_entry(&self, span: &Span) -> Option<Entry> {
+        let is_within = span.regions.end == span.regions.start + 1 && self.is_blank(span);
+        let mut entries = is_within.then(|| self.blank_entries(span, span.regions.start))?;
+        let ((_, first), (_, last)) = (entries.next()?, entries.next_back()?);
+        (first == last).then_some(first)
+    }
+
     #[inline]
     pub(in crate::checksums) fn has_bad_entry(&self, span: &Span) -> bool {
         let mut has_bad = false;
@@ -205,7 +213,7 @@ impl Table {
         (part.end <= end || may_extend && part.start <= end).then(|| (end.max(part.end) - all.start) as u16)
     }
 
-    fn blank_entries(&self, span: &Span, region: u64) -> impl Iterator<Item = (u64, Entry)> + use<> {
+    fn blank_entries(&self, span: &Span, region: u64) -> impl DoubleEndedIterator<Item = (u64, Entry)> + use<> {
         let (all, zero_blocks) = (self.anchor.blocks_of_region(region), self.regions[region].zero_blocks);
         overlap(&span.blocks, &all).map(move |block| (block, Entry::blank(block - all.start, zero_blocks)))
     }

@@ -28,7 +28,7 @@ pub(in crate::engine) enum TableCall {
 /// Data with its entries.
 pub(super) struct CheckedData {
     pub(super) data: AlignedBuffer,
-    /// Empty if the disk has no table.
+    /// As from [`CheckedDisk::entries`].
     pub(super) entries: Vec<Entry>,
     /// The byte ranges that contradict their entries.
     suspect: Vec<Range<u64>>,
@@ -57,7 +57,7 @@ impl CheckedDisk {
         reply.recv().map_err(|_| io::Error::other("the resource is going down"))?.map_err(io::Error::other)
     }
 
-    /// The entries of a byte range. Empty if the disk has no table.
+    /// The entries of a byte range, or a single one that all its blocks have. Empty if the disk has no table.
     pub(super) fn entries(&self, bytes: &Range<u64>) -> io::Result<Vec<Entry>> {
         let outcome = self.query(Request::Entries(blocks_of(bytes)))?;
         Ok(if let Outcome::Entries(entries) = outcome { entries } else { Vec::new() })
@@ -90,7 +90,7 @@ impl CheckedDisk {
         let mut data = self.pool.take(length.next_multiple_of(unit));
         self.file.read_at(&mut data, bytes.start).map_err(io::Error::other)?;
         let (mut suspect, mut first_damaged) = (Vec::<Range<u64>>::new(), None);
-        let blocks = bytes.clone().step_by(unit).zip(data.chunks(unit)).zip(&entries);
+        let blocks = bytes.clone().step_by(unit).zip(data.chunks(unit)).zip(entries.iter().cycle());
         for ((at, block), entry) in blocks.filter(|((at, _), entry)| **entry != Entry::Unknown && is_stable(*at)) {
             let (verdict, end) = (entry.verdict(block_crc(block)), bytes.end.min(at + BLOCK_BYTES));
             match suspect.last_mut() {

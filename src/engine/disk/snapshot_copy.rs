@@ -30,6 +30,9 @@ use crate::replica::checkpoints::{Changes, GRANULE_BYTES};
 /// The most that one reflink covers, however few extents that has.
 const CLONE_BYTES_MAX: u64 = 256 << 20;
 
+/// The most regions of the checksum table that one step skips. Held writes wait meanwhile.
+const HOLE_REGIONS_MAX: u64 = 8;
+
 /// The disk that receives a copy of a volume.
 #[derive(Debug)]
 pub(crate) struct CopyTarget {
@@ -134,8 +137,14 @@ impl SnapshotCopy {
 
     /// Records the entries of a hole, whose data needs no copy.
     fn skip_hole(&mut self, hole: Range<u64>) -> io::Result<()> {
-        for missing in if self.table.is_some() { self.missing(hole) } else { Vec::new() } {
-            self.record(&missing, self.disk.entries(&missing)?);
+        let Some(size) = self.table.as_ref().map(SnapshotTable::region_bytes) else { return Ok(()) };
+        for mut missing in self.missing(hole) {
+            while !missing.is_empty() {
+                // A blank region needs only one entry.
+                let part = missing.start..missing.end.min((missing.start + 1).next_multiple_of(size));
+                self.record(&part, self.disk.entries(&part)?);
+                missing.start = part.end;
+            }
         }
         Ok(())
     }
@@ -143,7 +152,8 @@ impl SnapshotCopy {
     /// The end of the hole that contains `piece`, as far as one step may skip it.
     fn hole_end(&self, piece: &Range<u64>) -> io::Result<u64> {
         let data = self.disk.file.next_data(piece.end).map_err(io::Error::other)?;
-        let most = if self.table.is_some() { piece.end + CLONE_BYTES_MAX } else { u64::MAX };
+        let most =
+            self.table.as_ref().map_or(u64::MAX, |it| piece.end.next_multiple_of(HOLE_REGIONS_MAX * it.region_bytes()));
         let end = data.map_or(most, |data| data.start.min(most)).clamp(piece.end, self.target.bytes);
         let end = self.disk.allowed_end(&(piece.end..end));
         Ok(piece.end.max(end - end % GRANULE_BYTES))

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::checksums::{Anchor, Entry, TableWriter};
+use crate::checksums::{Anchor, Entry, TableWriter, ZERO_CRC};
 use crate::model::units::BLOCK_BYTES;
 
 pub(super) struct SnapshotTable {
@@ -23,11 +23,18 @@ impl SnapshotTable {
         Self { anchor, writer: TableWriter::new(anchor), ahead: BTreeMap::new(), current: Vec::new(), region: 0 }
     }
 
-    /// Records the entries of a range that is not empty, once. Missing entries are unknown.
+    pub(super) fn region_bytes(&self) -> u64 {
+        self.anchor.geometry.region_blocks() * BLOCK_BYTES
+    }
+
+    /// Records the entries of a range that is not empty, once. A single entry stands for all, and none for unknown.
     pub(super) fn record(&mut self, bytes: &Range<u64>, mut entries: Vec<Entry>) {
         let length = (bytes.end - bytes.start).div_ceil(BLOCK_BYTES) as usize;
-        entries.resize(length, Entry::Unknown);
-        if !bytes.end.is_multiple_of(BLOCK_BYTES) && !entries[length - 1].is_bad() {
+        if entries.is_empty() {
+            entries.push(Entry::Unknown);
+        }
+        if !bytes.end.is_multiple_of(BLOCK_BYTES) && !entries[entries.len() - 1].is_bad() {
+            entries.resize(length, entries[0]);
             // The checksum of a short last block includes bytes that are not copied.
             entries[length - 1] = Entry::Unknown;
         }
@@ -41,6 +48,11 @@ impl SnapshotTable {
     pub(super) fn take_writes(&mut self, is_last: bool) -> Vec<(u64, Vec<u8>)> {
         let (size, mut writes) = (self.anchor.geometry.region_blocks(), Vec::new());
         while let Some((length, entries)) = self.ahead.remove(&(self.region * size + self.current.len() as u64)) {
+            if self.current.is_empty() && length as u64 == size && entries == [Entry::Sure(ZERO_CRC)] {
+                self.writer.set_zeroes(self.region);
+                self.region += 1;
+                continue;
+            }
             self.current.extend(entries.iter().cycle().take(length));
             while self.current.len() as u64 >= size {
                 writes.extend(self.writer.region(self.region, self.current.drain(..size as usize).as_slice()));
@@ -65,10 +77,15 @@ mod tests {
         let geometry = Geometry::new(1, 1).unwrap();
         let mut disk = vec![0; geometry.usable_bytes_for(20 * BLOCK_BYTES) as usize];
         let anchor = Anchor::at_end(7, disk.len() as u64, geometry).unwrap();
-        let expected: Vec<_> =
-            (0..20).map(|block| if block < 3 { Entry::Bad(9) } else { Entry::Sure(block) }).collect();
+        let expected: Vec<_> = (0..20)
+            .map(|block| match block {
+                0..3 => Entry::Bad(9),
+                8..16 => Entry::Sure(ZERO_CRC),
+                _ => Entry::Sure(block),
+            })
+            .collect();
         let mut table = SnapshotTable::new(anchor);
-        for (start, end) in [(3, 17), (0, 3), (17, 20)] {
+        for (start, end) in [(8, 16), (3, 8), (0, 3), (16, 20)] {
             table.record(&(start as u64 * BLOCK_BYTES..end as u64 * BLOCK_BYTES), expected[start..end].to_vec());
             for (offset, bytes) in table.take_writes(end == 20) {
                 disk[offset as usize..][..bytes.len()].copy_from_slice(&bytes);
