@@ -89,6 +89,7 @@ impl Node {
     }
 
     /// Asserts that the node has a checksum table, that no daemon has logged damage, and that `why` shows none.
+    #[allow(dead_code, reason = "only the torture and kernel tests use it")]
     pub(crate) fn assert_no_checksum_alarm(&self) {
         let log = String::from_utf8_lossy(&fs::read(self.log()).expect("the daemon has a log")).into_owned();
         assert!(log.contains("a new checksum table is started"), "{} has no table:\n{}", self.name, self.log_tail());

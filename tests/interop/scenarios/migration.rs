@@ -93,9 +93,9 @@ pub(crate) fn disk_with_checksums(lab: &mut Lab, actor: Side) {
     for seed in [1, 2] {
         pair.write(actor, MIB, &bytes(seed, 64 << 10));
         pair.demote(actor);
-        [actor, actor.other()].into_iter().for_each(|side| _ = pair.run_admin(side, "down data"));
+        [actor, actor.other()].into_iter().for_each(|side| pair.run_admin(side, "down data"));
         swap_disks(&pair);
-        [actor, actor.other()].into_iter().for_each(|side| _ = pair.run_admin(side, "up data"));
+        [actor, actor.other()].into_iter().for_each(|side| pair.run_admin(side, "up data"));
         pair.wait_in_sync();
         pair.promote(if seed == 1 { actor } else { Side::Shimai });
     }
