@@ -294,19 +294,23 @@ impl Node {
 /// Writes metadata as `create-md` leaves it, or as a pair that was in sync would.
 fn prepare(disks: &mut [Disk], profile: &Profile, volume: usize, node: usize, is_in_sync: bool) {
     let layout = &profile.own_layout(node, volume);
-    let (checksums, usable_bytes) = (profile.checksums.filter(|_| is_in_sync), layout.usable_sectors * 512);
+    let usable_bytes = layout.usable_sectors * 512;
     let mut superblock = Superblock::fresh(layout);
     if is_in_sync && profile.different_disk.is_none_or(|(odd, _)| odd != node) {
         superblock.generations.current = GenerationId(mix(profile.seed) & !1 | 16);
         superblock.flags = DeviceFlags::CONSISTENT | DeviceFlags::WAS_UP_TO_DATE | DeviceFlags::AL_CLEAN;
-        superblock.effective_size_sectors = checksums.map_or(usable_bytes, |it| it.data_bytes(usable_bytes)) / 512;
+        superblock.effective_size_sectors = layout.usable_sectors;
         if layout.format == Format::V09 {
             superblock.node_id = NodeId::new(node as u8);
             superblock.peers[1 - node].bitmap_index = Some(0);
         }
     }
+    if let Some(checksums) = profile.checksums {
+        // A blank disk needs the size too, or the volume would leave no room for a table.
+        superblock.effective_size_sectors = checksums.data_bytes(usable_bytes) / 512;
+    }
     let mut block = superblock.encode();
-    if let Some(checksums) = checksums {
+    if let Some(checksums) = profile.checksums.filter(|_| is_in_sync) {
         checksums.format(node, &mut disks[volume], usable_bytes, &mut block);
     }
     let disk = &mut disks[profile.metadata_device(volume)];

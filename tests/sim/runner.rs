@@ -293,7 +293,7 @@ impl Totals {
             kinds.entry((invariant, words.take(9).collect())).or_insert((Vec::new(), what)).0.push(*seed);
         }
         for ((invariant, _), (seeds, what)) in kinds {
-            println!("FAILED {invariant} in {} seeds {seeds:?}: {what}", seeds.len());
+            println!("FAILED {invariant} in {} seeds {seeds:?}: {what:.1000}", seeds.len());
         }
     }
 }

@@ -41,6 +41,10 @@ pub(crate) trait Copies {
     fn with_resource(&mut self, host: usize, call: impl FnOnce(&mut Resource, Instant, &mut Vec<Action>));
     fn data_disk(&mut self, host: usize) -> &mut Disk;
     fn metadata_disk(&self, host: usize) -> (&Disk, Placement);
+    /// False if the protocol is too old for a copy to compare its blocks with another.
+    fn can_compare(&self) -> bool {
+        true
+    }
     fn run_for(&mut self, duration: u64) -> Checked;
     /// True if all copies are connected and in sync, and no command is running.
     fn is_healthy(&self) -> bool;
@@ -224,6 +228,7 @@ impl<S: Copies> Driver<'_, S> {
         if statuses.len() < self.sim.copy_hosts().len() && self.checksums.mode != Mode::Intermittent {
             return violation(format!("a copy has no table: {statuses:?}"));
         }
+        let can_compare = self.sim.can_compare() && self.sim.watch().older_hosts.is_empty();
         let mut agreed: Vec<Option<u32>> = Vec::new();
         for (host, status) in statuses {
             self.await_closed_regions(host)?;
@@ -238,7 +243,7 @@ impl<S: Copies> Driver<'_, S> {
                 let data = self.sim.data_disk(host).stable.read(block * BLOCK, BLOCK);
                 let (entry, crc) = (entries[block as usize], if is_zero(&data) { ZERO_CRC } else { block_crc(&data) });
                 let is_watched = self.checksums.mode.has_damage() && WATCHED.contains(&block);
-                if is_watched && has_finding && !matches!(entry, Entry::Sure(_)) {
+                if (is_watched && has_finding || !can_compare) && !matches!(entry, Entry::Sure(_)) {
                     continue;
                 } else if entry != Entry::Sure(crc) {
                     return violation(format!("block {block} of host {host} has CRC {crc} and {entry:?}: {status:?}"));

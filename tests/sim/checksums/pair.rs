@@ -102,6 +102,10 @@ impl Copies for Simulation {
         (self.nodes[host].metadata(&self.profile, 0), self.profile.volume.placement)
     }
 
+    fn can_compare(&self) -> bool {
+        self.profile.peer.version_max >= 100
+    }
+
     fn run_for(&mut self, duration: u64) -> Checked {
         let end = self.now + duration;
         while self.step(end) && crate::runner::is_within_event_limit(self) {}

@@ -66,6 +66,10 @@ impl Storage {
             layouts.find(|(layout, _)| layout.usable_sectors >= usable_bytes / SECTOR).expect("some size has room")
         };
         let mut superblock = Superblock::fresh(&layout);
+        if profile.checksums.is_some() {
+            // A blank disk needs the size too, or the volume would leave no room for a table.
+            superblock.effective_size_sectors = data_sectors;
+        }
         if let Some(generation) = generation {
             superblock.generations.current = GenerationId(generation);
             superblock.flags = DeviceFlags::CONSISTENT | DeviceFlags::WAS_UP_TO_DATE | DeviceFlags::AL_CLEAN;

@@ -138,6 +138,9 @@ impl Simulation {
                 }
             }
         }
+        if self.profile.checksums.is_some() {
+            self.allow_rollback_to_hints(lost_up_to);
+        }
         if has_lost_writes {
             self.count("promotions that lose unflushed writes");
             // The first forced promotion may choose a remote site with one copy, where no other copy has the writes.
@@ -145,6 +148,19 @@ impl Simulation {
             let is_only_copy = self.profile.set.copies().filter(|(_, it)| Some(it.site) == site).count() == 1;
             if self.faults.injected <= 1 && !is_only_copy {
                 self.fail("R1", format_args!("one fault has lost writes: {} lacks them and serves", NAMES[source]));
+            }
+        }
+    }
+
+    /// Gives up the unflushed writes that have survived the source's power loss, but not that of another member. If the stored
+    /// checksum matches that member, the source cannot tell them from rot, and takes the older data.
+    fn allow_rollback_to_hints(&mut self, lost_up_to: Stamp) {
+        for member in &self.log.members {
+            let stamps = self.hosts[*member].storage.stamps.iter().flatten();
+            for (known, found) in self.ledger.cells.iter_mut().flatten().zip(stamps) {
+                if known.answered <= lost_up_to && known.latest_for(*found) < known.answered {
+                    known.answered = known.flushed;
+                }
             }
         }
     }
