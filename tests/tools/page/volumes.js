@@ -79,7 +79,7 @@ site.close();
 const viewer = await openAs('vera', 'only-looks-at-things');
 await viewer.getByRole('link', { name: 'data' }).click();
 await viewer.getByRole('region', { name: 'Snapshots' }).waitFor();
-assert.deepEqual(await viewer.getByRole('button').allTextContents(), ['Pause updates']);
+assert.deepEqual(await viewer.getByRole('button').allTextContents(), ['Pause']);
 await viewer.close();
 
 // With 250 volumes, the one that needs attention is first, and the filter finds any other.

@@ -60,12 +60,13 @@ function progressBar({ state, progress }) {
 }
 
 /** @param {Checksums} found */
-function checksums({ 'bad-blocks': bad, 'healed-blocks': healed, 'unverified-blocks': unverified, 'scrub-percent': percent, 'last-scrub': last }) {
+function checksums(found) {
+  const { 'bad-blocks': bad, 'healed-blocks': healed, 'unverified-blocks': unverified, 'scrub-percent': percent, 'last-scrub': last } = found;
   const scrub = last ? `scrubbed ${date(last)}` : 'not scrubbed yet';
   return [
     h('span', { class: bad > 0 && 'bad' }, `${bad} bad`), ', ',
     h('span', { class: healed > 0 && 'warn' }, `${healed} healed`), `, ${unverified} unverified blocks`,
-    h('div', {}, h('small', {}, percent === null ? scrub : `scrubbing, ${percent} %`)),
+    h('div', {}, h('small', {}, percent === null ? scrub : `scrubbing, ${percent} %`, found['is-incomplete'] && '; older data has no checksums yet')),
   ];
 }
 

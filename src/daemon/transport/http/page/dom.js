@@ -31,10 +31,15 @@ export function h(tag, attributes = {}, ...children) {
  */
 export function render(parent, views) {
   const nodes = [...parent.childNodes];
-  const reusable = new Map(nodes.map((node, place) => [identity(shown.get(node) ?? '', place), node]));
+  // Siblings can have the same key, and then keep their order.
+  /** @type {Map<string, ChildNode[]>} */
+  const reusable = new Map();
+  nodes.forEach((node, place) => {
+    const key = identity(shown.get(node) ?? '', place);
+    reusable.set(key, [...reusable.get(key) ?? [], node]);
+  });
   const wanted = views.map((view, place) => {
-    const node = reusable.get(identity(view, place)) ?? create(view);
-    reusable.delete(identity(view, place));
+    const node = reusable.get(identity(view, place))?.shift() ?? create(view);
     update(node, view);
     return node;
   });
@@ -56,12 +61,25 @@ function create(view) {
   return SVG_TAGS.has(view.tag) ? document.createElementNS('http://www.w3.org/2000/svg', view.tag) : document.createElement(view.tag);
 }
 
+/**
+ * Comparing descriptions costs much less than reading the document, and most rows of a table do not change.
+ * @type {(one: View | string | undefined, other: View | string) => boolean}
+ */
+function isSame(one, other) {
+  if (typeof one !== 'object' || typeof other !== 'object') return one === other;
+  for (const name in one.attributes) if (one.attributes[name] !== other.attributes[name]) return false;
+  for (const name in other.attributes) if (!(name in one.attributes)) return false;
+  return one.tag === other.tag && one.children.length === other.children.length
+    && one.children.every((child, place) => isSame(child, other.children[place]));
+}
+
 /** @type {(node: Node, view: View | string) => void} */
 function update(node, view) {
   if (typeof view === 'string') {
     if (node.nodeValue !== view) node.nodeValue = view;
     return;
   }
+  if (isSame(shown.get(node), view)) return;
   const element = /** @type {Element} */ (node);
   const before = shown.get(element)?.attributes ?? {};
   for (const name of Object.keys({ ...before, ...view.attributes })) {

@@ -35,7 +35,7 @@ function draw() {
       h('a', { href: '#', class: 'brand' }, 'shimai'),
       h('p', { role: 'status', class: `badge ${style}` }, text),
       h('small', {}, summary && `${role} on ${summary.node}`),
-      h('button', { 'aria-pressed': `${isPaused}`, onclick: togglePause }, 'Pause updates')),
+      h('button', { 'aria-pressed': `${isPaused}`, 'aria-label': 'Pause updates', onclick: togglePause }, 'Pause')),
     h('main', { key: volume ?? '', tabindex: -1, class: feed.error && 'stale' },
       summary && (volume ? volumePage(summary, volume) : clusterPage(summary))),
     outcomeList(),

@@ -54,6 +54,7 @@
  * @property {number} healed-blocks
  * @property {number} bad-blocks
  * @property {number} unverified-blocks
+ * @property {boolean} is-incomplete
  * @property {number | null} scrub-percent
  * @property {number | null} last-scrub
  */

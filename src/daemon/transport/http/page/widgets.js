@@ -10,14 +10,14 @@ import { date } from './format.js';
 const EVENTS_MAX = 12;
 
 /** Any other state of a node, volume, copy, snapshot or service is a warning. */
-const SEVERITIES = {
+const SEVERITIES = new Map(Object.entries({
   good: ['online', 'ready', 'in-sync', 'asynchronous', 'diskless', 'started', 'promoted', 'unpromoted'],
   bad: ['unreachable', 'offline', 'unclean', 'stopped', 'no-disk', 'split-brain', 'disconnected', 'lost'],
   faint: ['unknown'],
-};
+}).flatMap(([style, states]) => states.map(state => [state, style])));
 
 /** @param {string} state The result is the CSS class for it. */
-export const severity = state => Object.entries(SEVERITIES).find(([, states]) => states.includes(state.split(' ')[0]))?.[0] ?? 'warn';
+export const severity = state => SEVERITIES.get(state.split(' ')[0]) ?? 'warn';
 
 /** @type {(state: string, text?: string) => View} */
 export const badge = (state, text = state) => h('span', { class: `badge ${severity(state)}` }, text);
