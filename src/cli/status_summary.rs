@@ -39,7 +39,7 @@ fn render(view: &SummaryView, has_color: bool) -> String {
     let mut sections = vec![health(view, has_color)];
     if !view.nodes.is_empty() {
         let header = ["NODE", "STATE", "ROLE", "PRIMARIES", "COPIES"];
-        sections.push(table(header, view.nodes.iter().map(|it| node(it, &view.volumes))));
+        sections.push(table(header, view.nodes.iter().map(|it| node(it, view))));
     }
     if !view.volumes.is_empty() {
         sections.push(table(["VOLUME", "STATE", "SIZE", "PRIMARY", "COPIES"], view.volumes.iter().map(volume)));
@@ -67,11 +67,12 @@ fn health(view: &SummaryView, has_color: bool) -> String {
     text
 }
 
-fn node(node: &NodeSummary, volumes: &[VolumeSummary]) -> [String; 5] {
+fn node(node: &NodeSummary, SummaryView { volumes, status, .. }: &SummaryView) -> [String; 5] {
     let role = [if node.is_arbiter { "arbiter" } else { "node" }, if node.is_leader { ", leader" } else { "" }];
     let primaries = volumes.iter().filter(|it| it.primary.as_ref() == Some(&node.name)).count();
+    let primaries = if *status == HealthStatus::NoQuorum { "-".to_owned() } else { primaries.to_string() };
     let copies = volumes.iter().filter_map(|it| it.copies.get(&node.name)).filter(|it| **it != CopyState::Diskless);
-    [node.name.clone(), node.state.clone(), role.concat(), primaries.to_string(), copies.count().to_string()]
+    [node.name.clone(), node.state.clone(), role.concat(), primaries, copies.count().to_string()]
 }
 
 fn volume(volume: &VolumeSummary) -> [String; 5] {

@@ -10,7 +10,7 @@ use super::client::run_manager_command;
 use super::language::translated;
 use super::monitoring;
 use super::progress::{Progress, ProgressLine};
-use crate::cluster::report::overview::Overview;
+use crate::cluster::report::overview::{Overview, VolumeLine};
 use crate::io::clock;
 use crate::model::state::Role;
 use crate::watch::Report;
@@ -71,6 +71,8 @@ fn poll(common: &Common, name: Option<&str>) -> anyhow::Result<Verdict> {
     let common = Common { timeout: None, ..common.clone() };
     let view = monitoring::report(&common)?;
     let (mut report, catalog) = (view.report, view.catalog_volumes);
+    // Name a cause before its consequences.
+    report.warnings.sort_by_key(|warning| !view.causes.iter().any(|cause| cause.fact == warning.fact));
     if report.cluster.is_some() && judge(&report, &catalog, name) == Verdict::Healthy {
         // Only this reply has the leader's work in progress.
         let words = ["cluster", "status", "--json"];
@@ -93,7 +95,7 @@ fn judge(report: &Report, catalog: &[String], name: Option<&str>) -> Verdict {
     }
     let standalone = Overview::default();
     let cluster = report.cluster.as_ref().unwrap_or(&standalone);
-    let volume = |name: &str| cluster.volumes.iter().find(|it| it.resource == name);
+    let volume = |name: &str| find_volume(cluster, name);
     let dependents = name.and_then(volume).map(|it| it.dependents.as_slice()).unwrap_or_default();
     let is_selected = |it: &str| name.is_none_or(|name| name == it) || dependents.iter().any(|other| other == it);
     // A disabled volume is down on purpose. The cluster has its own warning for any other volume without a Primary.
@@ -118,11 +120,16 @@ fn judge(report: &Report, catalog: &[String], name: Option<&str>) -> Verdict {
     }
 }
 
+/// The record of a deleted volume stays, with an empty in-sync set.
+fn find_volume<'a>(cluster: &'a Overview, name: &str) -> Option<&'a VolumeLine> {
+    cluster.volumes.iter().find(|it| it.resource == name && !it.current_on.is_empty())
+}
+
 /// Whether the volume has a Primary, or the service runs on a node. `None` for an unknown name.
 fn is_running(report: &Report, cluster: &Overview, name: &str) -> Option<bool> {
-    let volume = cluster.volumes.iter().find(|it| it.resource == name).map(|it| it.granted_to.is_some());
+    let volume = find_volume(cluster, name).map(|it| it.granted_to.is_some());
     let service = cluster.services.iter().filter(|it| it.service == name).map(|it| !it.nodes.is_empty()).max();
     let local = report.resources.iter().map(|it| &it.status).find(|it| it.name == name);
     let local = local.map(|it| it.role == Role::Primary || it.peers.iter().any(|peer| peer.role == Role::Primary));
-    volume.or(service).or(local)
+    volume.max(local).or(service)
 }

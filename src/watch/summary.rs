@@ -12,19 +12,39 @@ use crate::api::view::{
     VolumeState, VolumeSummary,
 };
 use crate::cluster::catalog;
+use crate::cluster::effective;
 use crate::cluster::report::health::{Cause, Consequence};
 use crate::cluster::report::overview::{MemberLine, Overview};
 use crate::cluster::state::ClusterState;
 use crate::cluster::state::storage::{StorageCondition, StorageProblem, StorageReport};
 use crate::model::state::{ConnectionState, DiskState, Role};
 
-/// `state` is `None` while no manager runs.
-pub(crate) fn of(view: &NodeView, state: Option<&ClusterState>) -> SummaryView {
+/// The volumes that the cluster's log describes. The grant records do not identify them, because a record outlives its volume.
+pub(crate) struct ManagedVolumes<'a> {
+    state: &'a ClusterState,
+    names: BTreeSet<String>,
+    /// The services that run them, each with its volume.
+    services: BTreeMap<String, String>,
+}
+
+impl<'a> ManagedVolumes<'a> {
+    pub(crate) fn of(state: &'a ClusterState) -> Self {
+        let services = state.configuration().map(effective::granted_volumes).unwrap_or_default();
+        let names = services.values().chain(state.catalog().volumes.keys()).cloned().collect();
+        Self { state, names, services }
+    }
+
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.names.contains(name)
+    }
+}
+
+/// `managed` is `None` while no manager runs.
+pub(crate) fn of(view: &NodeView, managed: Option<&ManagedVolumes<'_>>) -> SummaryView {
     let (report, cluster) = (&view.report, view.report.cluster.as_ref());
     let mut names: BTreeSet<&String> = report.resources.iter().map(|it| &it.status.name).collect();
     names.extend(report.down.iter().chain(&report.silent));
-    names.extend(cluster.into_iter().flat_map(|it| &it.volumes).map(|it| &it.resource));
-    names.extend(state.into_iter().flat_map(|it| it.catalog().volumes.keys()));
+    names.extend(managed.into_iter().flat_map(|it| &it.names));
     let failed: BTreeSet<&String> = cluster.into_iter().flat_map(|it| &it.failures).map(|it| &it.service).collect();
     let status = match (report.has_quorum(), view.causes.is_empty()) {
         (false, _) => HealthStatus::NoQuorum,
@@ -37,8 +57,8 @@ pub(crate) fn of(view: &NodeView, state: Option<&ClusterState>) -> SummaryView {
         status,
         causes: view.causes.iter().cloned().map(cause).collect(),
         nodes: cluster.into_iter().flat_map(|it| it.members.iter().map(move |member| node(it, member))).collect(),
-        volumes: names.into_iter().filter_map(|name| volume(report, state, name)).collect(),
-        services: cluster.map(services).unwrap_or_default(),
+        volumes: names.into_iter().filter_map(|name| volume(report, managed, name)).collect(),
+        services: cluster.zip(managed).map(|(cluster, managed)| services(cluster, managed)).unwrap_or_default(),
         failed_services: failed.into_iter().cloned().collect(),
         events: report.timeline.iter().cloned().map(event).collect(),
     })
@@ -74,10 +94,9 @@ fn node(cluster: &Overview, member: &MemberLine) -> NodeSummary {
     })
 }
 
-fn services(cluster: &Overview) -> Vec<ServiceSummary> {
+fn services(cluster: &Overview, managed: &ManagedVolumes<'_>) -> Vec<ServiceSummary> {
     let mut rows: Vec<ServiceSummary> = Vec::new();
-    for line in cluster.services.iter().filter(|it| cluster.volumes.iter().all(|volume| volume.resource != it.service))
-    {
+    for line in cluster.services.iter().filter(|it| !managed.services.contains_key(&it.service)) {
         let (name, state, nodes) = (line.service.clone(), line.role.to_lowercase(), line.nodes.clone());
         match rows.iter_mut().find(|row| row.name == name && row.state == state) {
             Some(row) => row.nodes.extend(nodes),
@@ -87,18 +106,13 @@ fn services(cluster: &Overview) -> Vec<ServiceSummary> {
     rows
 }
 
-/// Whether the cluster's log describes the volume.
-pub(crate) fn is_managed(state: &ClusterState, name: &str) -> bool {
-    state.catalog().volumes.contains_key(name) || state.grants.records().any(|(resource, _)| resource == name)
-}
-
 /// The entry of one volume. `None` if neither the cluster nor this node has it.
-pub(crate) fn volume(report: &Report, state: Option<&ClusterState>, name: &str) -> Option<VolumeSummary> {
+pub(crate) fn volume(report: &Report, managed: Option<&ManagedVolumes<'_>>, name: &str) -> Option<VolumeSummary> {
     let local = report.resources.iter().find(|it| it.status.name == name);
     let without_status =
         |state, copy| build!(VolumeSummary { state, copies: BTreeMap::from([(report.node.clone(), copy)]) });
-    let mut row = match (state.filter(|state| is_managed(state, name)), local) {
-        (Some(state), _) => managed_volume(state, name, report.has_quorum()),
+    let mut row = match (managed.filter(|it| it.contains(name)), local) {
+        (Some(managed), _) => managed_volume(managed.state, name, report.has_quorum()),
         (None, Some(resource)) => local_volume(&report.node, resource),
         _ if report.down.iter().any(|it| it == name) => without_status(VolumeState::Stopped, CopyState::Stopped),
         _ if report.silent.iter().any(|it| it == name) => without_status(VolumeState::Unknown, CopyState::Unknown),

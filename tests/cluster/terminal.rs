@@ -57,6 +57,9 @@ fn status_marks_a_lost_copy_and_wait_returns_when_it_is_back() {
     lab.ok(0, "resource disable data");
     lab.ok(0, "wait");
     assert!(lab.refused(0, "wait data --timeout 1").contains("data: it is not running"));
+    lab.ok(0, "volume delete data --yes");
+    assert!(lab.refused(0, "wait data").contains("there is no volume or service"));
+    assert!(!status(&lab, "").contains("data"));
 }
 
 #[test]

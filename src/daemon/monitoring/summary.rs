@@ -15,6 +15,7 @@ use crate::api::{ApiError, ErrorKind, build};
 use crate::daemon::host::member_calls;
 use crate::io::task::boxed;
 use crate::replica::why::Explanation;
+use crate::watch::summary::ManagedVolumes;
 use crate::watch::view::NodeView;
 use crate::watch::{Warning, activity, summary};
 
@@ -27,15 +28,23 @@ pub(in crate::daemon) async fn of_cluster(node: &Arc<Node>) -> SummaryView {
     let warnings = health::warnings(node).await;
     let mut view = NodeView::clone(&*collector::report(node, REPORT_CACHE_TIME).await);
     let state = manager.consensus().latest();
+    let managed = ManagedVolumes::of(&state);
+    let mut deleted = Vec::from_iter(view.report.down.iter().filter(|name| !managed.contains(name)).cloned());
+    if !deleted.is_empty() {
+        // The collector caches the configured names, so it reports a volume as down just after its deletion.
+        let configured = node.all().unwrap_or_default();
+        deleted.retain(|name| !configured.contains(name));
+        view.report.down.retain(|name| !deleted.contains(name));
+    }
     // The cluster's warnings cover its own volumes, and are the same on all members.
-    view.report.warnings.retain(|warning| !summary::is_managed(&state, &warning.subject));
-    summary::of(&view.with_warnings(warnings), Some(&*state))
+    view.report.warnings.retain(|it| !managed.contains(&it.subject) && !deleted.contains(&it.subject));
+    summary::of(&view.with_warnings(warnings), Some(&managed))
 }
 
 async fn find_volume(node: &Arc<Node>, name: &str) -> Result<VolumeSummary, ApiError> {
     let view = collector::report(node, REPORT_CACHE_TIME).await;
     let state = node.try_manager().map(|manager| manager.consensus().latest());
-    summary::volume(&view.report, state.as_deref(), name)
+    summary::volume(&view.report, state.as_deref().map(ManagedVolumes::of).as_ref(), name)
         .ok_or_else(|| ApiError::new(ErrorKind::NotFound, format!("there is no volume {name:?}")).next("status"))
 }
 
