@@ -173,11 +173,11 @@ fn decode_updates(input: &mut &[u8], stated: usize) -> Vec<(u16, Option<ExtentIn
 }
 
 /// An entry beyond the last slot is used all the same if it names an extent.
-fn decode_context(mut input: &[u8], slots_left: u16) -> Vec<Option<ExtentIndex>> {
-    let entries: Vec<Option<ExtentIndex>> = (0..CONTEXT_MAX).map(|_| extent_of(input.get_u32())).collect();
-    let used = entries.iter().rposition(Option::is_some).map_or(0, |last| last + 1);
+fn decode_context(input: &[u8], slots_left: u16) -> Vec<Option<ExtentIndex>> {
+    let entries = &input.as_chunks::<4>().0[..CONTEXT_MAX];
+    let used = entries.iter().rposition(|entry| *entry != NO_EXTENT.to_be_bytes()).map_or(0, |last| last + 1);
     let length = used.max(usize::from(slots_left)).min(CONTEXT_MAX);
-    entries.into_iter().take(length).collect()
+    entries[..length].iter().map(|entry| extent_of(u32::from_be_bytes(*entry))).collect()
 }
 
 fn extent_of(number: u32) -> Option<ExtentIndex> {
