@@ -13,11 +13,12 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use shimai::checksums::Anchor;
 use shimai::model::ids::Ticket;
 use shimai::replica::action::DiskOperation;
 use shimai::replica::event::DiskError;
 
-use crate::checksums::damage::LostWrite;
+use crate::checksums::damage::{LostWrite, closes_unflushed};
 use crate::contents::{Contents, SECTOR, is_zero};
 use crate::rng::Rng;
 
@@ -37,6 +38,8 @@ pub(crate) struct Disk {
     /// Every operation fails.
     pub(crate) dead: bool,
     pub(crate) lost_write: Option<LostWrite>,
+    /// A checksum table whose regions must be flushed before they close.
+    pub(crate) checked_table: Option<Anchor>,
     cache: VecDeque<Change>,
     in_flight: BTreeMap<u64, InFlight>,
     ended: u64,
@@ -236,6 +239,10 @@ impl Disk {
                     return Err(format!("a write of sectors {span:?} begins while one of {other_span:?} is in flight"));
                 }
             }
+        }
+        let unflushed = self.cache.iter().filter(|change| change.bytes.is_some()).map(|change| change.start);
+        if self.checked_table.is_some_and(|anchor| closes_unflushed(anchor, &operation, unflushed)) {
+            return Err("a checksum region closes before it is flushed".to_owned());
         }
         self.lose_write(&mut operation);
         let bad = span_of(&operation)

@@ -1,6 +1,9 @@
-//! The faults that a disk does not report: rot, lost writes and misdirected writes.
+//! The faults that a disk does not report: rot, lost writes and misdirected writes. Also the order of writes that
+//! keeps a power loss from looking like one of them.
 
 use bytes::Bytes;
+use shimai::checksums::{Anchor, TableReader};
+use shimai::model::units::BLOCK_BYTES;
 use shimai::replica::action::DiskOperation;
 
 use crate::contents::{BLOCK, SECTOR};
@@ -17,6 +20,22 @@ pub(crate) struct LostWrite {
 
 pub(super) fn span_of_block(block: u64) -> Span {
     (block * BLOCK, (block + 1) * BLOCK)
+}
+
+/// True if this write of the map, which has no preflush, shows a region as closed whose data or table is among `unflushed`.
+pub(crate) fn closes_unflushed(
+    anchor: Anchor,
+    operation: &DiskOperation,
+    mut unflushed: impl Iterator<Item = u64>,
+) -> bool {
+    let DiskOperation::Write { offset, payload, preflush: false, .. } = operation else { return false };
+    let has = |region, at| {
+        anchor.region_bytes(region).contains(&at) || anchor.blocks_of_region(region).contains(&(at / BLOCK_BYTES))
+    };
+    *offset == anchor.offset && {
+        let map = TableReader::new(anchor, payload);
+        unflushed.any(|sector| (0..anchor.regions()).any(|region| !map.is_open(region) && has(region, sector * SECTOR)))
+    }
 }
 
 impl Disk {

@@ -48,8 +48,8 @@ pub(crate) trait Copies {
     fn run_for(&mut self, duration: u64) -> Checked;
     /// True if all copies are connected and in sync, and no command is running.
     fn is_healthy(&self) -> bool;
-    /// Disconnects a Secondary for long enough that the Primary continues without it.
-    fn separate(&mut self, host: usize);
+    /// Disconnects a Secondary for a while.
+    fn separate(&mut self, host: usize, duration: u64);
     /// Detaches a disk cleanly. The simulator's operator attaches it again.
     fn detach(&mut self, host: usize);
     fn restart(&mut self, host: usize, is_power_lost: bool, delay: u64);
@@ -166,12 +166,21 @@ impl<S: Copies> Driver<'_, S> {
     }
 
     fn until(&mut self, what: &str, condition: impl Fn(&mut S) -> bool) -> Checked {
+        self.poll(what, 97 * MILLISECOND, condition)
+    }
+
+    /// Like `until`, for a state that lasts only as long as a disk operation.
+    pub(super) fn run_to(&mut self, condition: impl Fn(&mut S) -> bool) -> Checked {
+        self.poll("a disk", 100 * MICROSECOND, condition)
+    }
+
+    fn poll(&mut self, what: &str, longest_step: u64, condition: impl Fn(&mut S) -> bool) -> Checked {
         let mut waited = 0;
         while !condition(self.sim) {
             if waited > TIMEOUT {
                 return violation(format!("timed out waiting for {what}: {:?}", statuses(self.sim)));
             }
-            let step = (waited / 4).clamp(MILLISECOND / 2, 97 * MILLISECOND);
+            let step = (waited / 4).max(MILLISECOND / 2).min(longest_step);
             self.sim.run_for(step)?;
             waited += step;
         }
@@ -258,6 +267,10 @@ impl<S: Copies> Driver<'_, S> {
     }
 }
 
+pub(super) fn require(condition: bool, invariant: &'static str, what: impl FnOnce() -> String) -> Checked {
+    if condition { Ok(()) } else { Err(Failure { invariant, what: what() }) }
+}
+
 fn violation(what: String) -> Checked {
     Err(Failure { invariant: "CS5", what })
 }
@@ -271,7 +284,7 @@ fn read(contents: &Contents, bytes: std::ops::Range<u64>) -> Bytes {
     contents.read(bytes.start / SECTOR, (bytes.end - bytes.start) / SECTOR)
 }
 
-fn stored_entries(anchor: Anchor, contents: &Contents) -> Vec<Entry> {
+pub(super) fn stored_entries(anchor: Anchor, contents: &Contents) -> Vec<Entry> {
     let table = TableReader::new(anchor, &read(contents, anchor.map_bytes()));
     let entries = |region| table.entries(region, |bytes| Ok::<_, Infallible>(read(contents, bytes).to_vec()));
     (0..anchor.regions()).flat_map(entries).flatten().collect()

@@ -93,7 +93,7 @@ impl Checksums {
             geometry: Geometry::new(sector_blocks, *rng.pick(&[1, 2, 4])).expect("both are in range"),
             cache_pages: *rng.pick(&[1, 2, 4, 64]),
             write_back_after,
-            close_after: write_back_after * rng.within(1, 6),
+            close_after: write_back_after * rng.spread(1, 24) / 4,
         }
     }
 

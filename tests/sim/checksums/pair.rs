@@ -116,8 +116,9 @@ impl Copies for Simulation {
         self.is_recovered()
     }
 
-    fn separate(&mut self, host: usize) {
-        self.operator.disconnected(host, self.now + 4 * SECOND);
+    fn separate(&mut self, host: usize, duration: u64) {
+        // This operator is slower than the cluster manager to promote a lone node.
+        self.operator.disconnected(host, self.now + 2 * duration);
         self.command(host, Command::Disconnect { force: true });
     }
 

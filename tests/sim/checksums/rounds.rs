@@ -2,18 +2,22 @@
 //!
 //! A *round* begins and ends with healthy copies, and no other fault happens during it, so it can tolerate very little.
 
+use shimai::checksums::{Entry, block_crc};
+use shimai::model::state::DiskState;
 use shimai::model::units::BLOCK_BYTES;
 
 use super::damage::{LostWrite, span_of_block};
-use super::driver::{Checked, Copies, Driver};
+use super::driver::{Checked, Copies, Driver, require, stored_entries};
 use super::watch::{Access, Tolerance, WATCHED};
 use crate::contents::{BLOCK, SECTOR};
-use crate::profile::MILLISECOND;
+use crate::profile::{MILLISECOND, SECOND};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Round {
     /// Nodes crash during writes, also while a copy is stale. Nothing is damaged.
     Crashes,
+    /// A disk is detached right after a write. Nothing is damaged.
+    Detach,
     /// One fault of the data, the table or the map, while all copies are connected.
     OneFault,
     /// One such fault or two of the data, while copies are disconnected and resynced.
@@ -26,11 +30,15 @@ pub(crate) enum Round {
     RotAndCrashes,
     /// A block and its checksum rot on a disconnected Primary.
     RotWithoutChecksum,
+    /// A block at rest rots on a disconnected Primary, which crashes and then serves it.
+    RotWithoutWitness,
     /// A write of the table is lost, and nodes crash.
     LostEntryAndCrashes,
 }
 
-const ROUNDS: [Round; 10] = [
+const ROUNDS: [Round; 12] = [
+    Round::Detach,
+    Round::RotWithoutWitness,
     Round::Crashes,
     Round::OneFault,
     Round::OneFault,
@@ -63,6 +71,8 @@ impl<S: Copies> Driver<'_, S> {
         self.sim.add_note(|| format!("DRIVER round {round:?} on block {}", self.focus));
         let (invariant, tolerance, run): (_, _, fn(&mut Self) -> Checked) = match round {
             Round::Crashes => ("CS1", Tolerance::Nothing, Self::crashes),
+            Round::Detach => ("CS1", Tolerance::Nothing, Self::detach),
+            Round::RotWithoutWitness => ("CS4", Tolerance::UnverifiedRot, Self::rot_without_witness),
             Round::OneFault => ("CS2", Tolerance::Alarms, Self::one_fault),
             Round::Separated => ("CS2", Tolerance::ReadErrors, Self::separated),
             Round::RotBeforeResync => ("CS2", Tolerance::Alarms, Self::rot_before_resync),
@@ -72,6 +82,9 @@ impl<S: Copies> Driver<'_, S> {
             Round::LostEntryAndCrashes => ("CS4", Tolerance::ReadErrors, Self::lost_entry_and_crashes),
         };
         self.sim.watch().begin_round(invariant, tolerance);
+        for host in self.sim.copy_hosts() {
+            self.sim.data_disk(host).checked_table = self.anchor(host).filter(|_| tolerance == Tolerance::Nothing);
+        }
         self.primary()?;
         let outcome = self.send_some(3).and_then(|()| run(self)).and_then(|()| self.settle());
         outcome.map_err(|mut failure| {
@@ -88,6 +101,15 @@ impl<S: Copies> Driver<'_, S> {
             self.read_all()?;
         }
         Ok(())
+    }
+
+    fn detach(&mut self) -> Checked {
+        let host = self.secondaries()?[0];
+        self.complete(Access::Write { fua: false }, span_of_block(self.focus))?;
+        self.sim.detach(host);
+        self.run_to(|sim| sim.resource(host).is_none_or(|it| it.volume_facts(0).disk < DiskState::Failed))?;
+        let entry = self.stored_entry(host);
+        require(matches!(entry, Some(Entry::Sure(_))), "CS5", || format!("a clean detach leaves {entry:?}"))
     }
 
     fn one_fault(&mut self) -> Checked {
@@ -125,8 +147,7 @@ impl<S: Copies> Driver<'_, S> {
 
     fn rot_at_rest(&mut self) -> Checked {
         self.bring_to_rest()?;
-        let neighbour = if WATCHED.contains(&(self.focus ^ 1)) { self.focus ^ 1 } else { self.focus ^ 2 };
-        self.complete(Access::Write { fua: false }, span_of_block(neighbour))?;
+        self.open_region()?;
         let host = self.any_host();
         self.rot(host, Place::Data);
         self.crash(1000, true);
@@ -142,14 +163,18 @@ impl<S: Copies> Driver<'_, S> {
         if self.rng.chance(800) {
             self.complete(Access::Read, span)?;
         }
-        match self.rng.below(4) {
+        match self.rng.below(5) {
             0 => {
                 self.complete(Access::Write { fua: true }, span)?;
                 self.sim.watch().tolerance = Tolerance::Alarms;
             }
-            1 => {
+            1 | 2 => {
+                // The power fails as soon as the new entry is written.
+                let host = self.any_host();
+                let sector = self.sector(host, Place::Table).expect("every copy has a table");
+                let before = self.sim.data_disk(host).view.read(sector, 1);
                 self.send(Access::Write { fua: false }, span);
-                self.pause()?;
+                self.run_to(|sim| sim.watch().is_idle() || sim.data_disk(host).view.read(sector, 1) != before)?;
             }
             _ => self.send_some(2)?,
         }
@@ -164,6 +189,24 @@ impl<S: Copies> Driver<'_, S> {
         self.rot(host, Place::Data);
         self.rot(host, Place::Table);
         self.read_all()
+    }
+
+    fn rot_without_witness(&mut self) -> Checked {
+        self.bring_to_rest()?;
+        self.secondaries()?.into_iter().for_each(|host| self.sim.separate(host, 6 * SECOND));
+        self.open_region()?;
+        let host = self.primary()?;
+        self.rot(host, Place::Data);
+        self.crash(0, true);
+        self.complete(Access::Read, span_of_block(self.focus))?;
+        let was_served =
+            self.sim.resource(host).and_then(|it| it.checksum_status(0)).is_some_and(|it| it.unverified_blocks > 0);
+        self.sim.run_for(SECOND / 2)?;
+        self.run_to(|sim| sim.data_disk(host).is_idle())?;
+        // A hint would let another copy take back what the client has seen.
+        let crc = block_crc(&self.sim.data_disk(host).view.read(self.focus * BLOCK, BLOCK));
+        let has_hint = matches!(self.stored_entry(host), Some(Entry::Hint(expected)) if expected != crc);
+        require(!(was_served && has_hint), "CS4", || "a block keeps its hint after it was served".to_owned())
     }
 
     fn lost_entry_and_crashes(&mut self) -> Checked {
@@ -225,11 +268,22 @@ impl<S: Copies> Driver<'_, S> {
         self.sim.copy_hosts().into_iter().try_for_each(|host| self.await_closed_regions(host))
     }
 
+    /// Writes another block in the region of the focus.
+    fn open_region(&mut self) -> Checked {
+        let neighbour = if WATCHED.contains(&(self.focus ^ 1)) { self.focus ^ 1 } else { self.focus ^ 2 };
+        self.complete(Access::Write { fua: false }, span_of_block(neighbour))
+    }
+
+    /// The entry that the focus would have after a power loss.
+    fn stored_entry(&mut self, host: usize) -> Option<Entry> {
+        Some(stored_entries(self.anchor(host)?, &self.sim.data_disk(host).stable)[self.focus as usize])
+    }
+
     fn separate_some(&mut self, per_mille: u64) -> Checked {
         for host in self.secondaries()? {
             if self.rng.chance(per_mille) {
                 self.sim.add_note(|| format!("DRIVER separates host {host}"));
-                self.sim.separate(host);
+                self.sim.separate(host, 2 * SECOND);
             }
         }
         Ok(())

@@ -13,10 +13,11 @@ use shimai::model::mutants::Mutant;
 use shimai::model::time::Instant;
 use shimai::model::units::{BLOCK_BYTES, Sector, SectorRange};
 use shimai::replica::Resource;
-use shimai::replica::action::{Action, DiskOperation, LogLevel, RequestError};
+use shimai::replica::action::{Action, Area, DiskOperation, LogLevel, RequestError};
 use shimai::replica::event::{Request, RequestKind};
 
 use super::Checksums;
+use super::driver::require;
 use crate::contents::{BLOCK, SECTOR};
 use crate::disk::Span;
 use crate::oracle::{SectorValue, decode_sector, write_payload};
@@ -91,6 +92,8 @@ pub(crate) struct Watch {
     has_unverified: bool,
     /// The hosts that run a release without checksums.
     pub(super) older_hosts: BTreeSet<usize>,
+    /// The hosts that have written data with FUA since their start, as healing must.
+    fua_writers: BTreeSet<usize>,
     /// Only for a mutant: the last anchor that each host has written.
     anchors: BTreeMap<usize, Anchor>,
     /// True if a scenario has damaged a bitmap.
@@ -116,6 +119,7 @@ impl Watch {
         self.clock += 1;
         self.counters.retain(|key, _| key.0 != host);
         self.older_hosts.remove(&host);
+        self.fua_writers.remove(&host);
         if !self.checksums.is_some_and(|it| it.configure(resource, now, self.volumes, self.clock)) {
             self.older_hosts.insert(host);
         }
@@ -188,6 +192,10 @@ impl Watch {
         if Mutant::OlderSoftwareKeepsAnchor.active() {
             actions.iter_mut().for_each(|action| self.keep_anchor(host, action));
         }
+        let has_fua = |it: &Action| {
+            matches!(it, Action::Disk { operation: DiskOperation::Write { area: Area::Data, fua: true, .. }, .. })
+        };
+        self.fua_writers.extend(actions.iter().any(has_fua).then_some(host));
         let mut outcome = (0..self.volumes).try_for_each(|volume| self.check_status(host, resource, volume));
         actions.retain(|action| match action {
             Action::Reply { id, result } if REQUEST_IDS.contains(&id.0) => {
@@ -219,6 +227,8 @@ impl Watch {
         for rot in self.rot.iter_mut().filter(|rot| rot.host == host && !self.has_unverified) {
             rot.is_reported |= status.bad_offsets.contains(&(rot.block * BLOCK_BYTES));
         }
+        let is_durable = status.corrected_blocks == 0 || self.fua_writers.contains(&host);
+        self.require(is_durable, || format!("host {host} has healed a block without FUA"))?;
         let has_alarm = status.healed_blocks > healed || status.bad_blocks + status.undecided_blocks > 0;
         let is_elsewhere = volume > 0 || status.bad_offsets.iter().any(|at| !WATCHED.contains(&(at / BLOCK_BYTES)));
         if has_alarm && (self.tolerance == Tolerance::Nothing || is_elsewhere) {
@@ -301,6 +311,6 @@ impl Watch {
     }
 
     fn require(&self, condition: bool, what: impl FnOnce() -> String) -> Result<(), Failure> {
-        if condition { Ok(()) } else { Err(Failure { invariant: self.invariant, what: what() }) }
+        require(condition, self.invariant, what)
     }
 }

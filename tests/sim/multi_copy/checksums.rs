@@ -17,7 +17,6 @@ use crate::checksums::watch::Watch;
 use crate::checksums::{Checksums, Mode, VOLUME_BYTES_MAX};
 use crate::contents::SECTOR;
 use crate::disk::Disk;
-use crate::profile::SECOND;
 use crate::rng::Rng;
 use crate::simulation::Failure;
 
@@ -112,9 +111,9 @@ impl Copies for Simulation {
         self.now >= self.faults.busy_until && self.recovery_blocker().or_else(|| self.unfinished_work()).is_none()
     }
 
-    fn separate(&mut self, host: usize) {
+    fn separate(&mut self, host: usize, duration: u64) {
         for other in (0..self.hosts.len()).filter(|other| *other != host) {
-            self.inject(Fault::BreakLink, [host, other], 2 * SECOND);
+            self.inject(Fault::BreakLink, [host, other], duration);
         }
     }
 

@@ -1,6 +1,7 @@
 //! The mutants of the block checksums. The pair's simulator and that of several copies must each find all of them.
 //!
-//! Mutants 318, 319 and 322 need a hole query, a `checksum-disk` or zeroes at one exact place, and are left to the layer's unit tests.
+//! The layer's unit tests find the others: 310 needs two faults and a crash, 319 and 322 need the engine, and 318, 323 and 324 a
+//! fault at one exact operation.
 
 use shimai::model::mutants::Mutant;
 
@@ -14,44 +15,40 @@ use crate::profile::{Fault, Profile, SECOND};
 pub(super) trait Profiles {
     fn only(seed: u64, round: Round) -> Self;
     fn with_older_software(seed: u64) -> Self;
-    fn with_disk_errors(seed: u64) -> Self;
     fn with_growth(seed: u64) -> Self;
 }
 
 pub(super) fn cases<P: Profiles>() -> Vec<MutantCase<P>> {
     vec![
-        (Mutant::OpenNotDurable, 300, |seed| P::only(seed, Round::Crashes)),
-        (Mutant::WriteBeforeOpen, 300, |seed| P::only(seed, Round::Crashes)),
-        (Mutant::CloseBeforeDataFlush, 300, |seed| P::only(seed, Round::Crashes)),
-        (Mutant::CloseBeforeTableFlush, 300, |seed| P::only(seed, Round::Crashes)),
-        (Mutant::CloseDuringWrite, 300, |seed| P::only(seed, Round::Crashes)),
-        (Mutant::SureAfterCrash, 300, |seed| P::only(seed, Round::Crashes)),
-        (Mutant::RecomputeAfterCrash, 300, |seed| P::only(seed, Round::RotAtRest)),
-        (Mutant::HintsNeverUpgraded, 300, |seed| P::only(seed, Round::Crashes)),
-        (Mutant::NoSecondRead, 300, |seed| P::only(seed, Round::Crashes)),
-        (Mutant::NoRegionDigest, 300, |seed| P::only(seed, Round::Separated)),
-        (Mutant::NoDigestForHints, 300, |seed| P::only(seed, Round::LostEntryAndCrashes)),
-        (Mutant::BadNotDurable, 300, |seed| P::only(seed, Round::RotAndCrashes)),
-        (Mutant::LeaveBadLazily, 300, |seed| P::only(seed, Round::RotAndCrashes)),
-        (Mutant::LeaveBadBeforeData, 300, |seed| P::only(seed, Round::RotAndCrashes)),
-        (Mutant::HealingWriteWithoutFua, 300, |seed| P::only(seed, Round::Crashes)),
-        (Mutant::PartialWriteUnchecked, 300, |seed| P::only(seed, Round::OneFault)),
-        (Mutant::PartialWriteKeepsCrc, 300, |seed| P::only(seed, Round::Separated)),
-        (Mutant::TrimKeepsEntries, 300, |seed| P::only(seed, Round::Crashes)),
-        (Mutant::SnapshotStaysOpen, 300, |seed| P::only(seed, Round::Separated)),
-        (Mutant::GrowDropsChange, 300, P::with_growth),
-        (Mutant::SureAfterFailedWrite, 300, P::with_disk_errors),
-        (Mutant::SureAfterFailedFlush, 300, P::with_disk_errors),
-        (Mutant::HintHealsFromAnyCopy, 300, |seed| P::only(seed, Round::Crashes)),
-        (Mutant::HealFromMarkedCopy, 300, |seed| P::only(seed, Round::Separated)),
-        (Mutant::NoCrashWitness, 300, |seed| P::only(seed, Round::RotAtRest)),
-        (Mutant::NoHealByChecksum, 300, |seed| P::only(seed, Round::RotBeforeResync)),
-        (Mutant::ServedHintStays, 300, |seed| P::only(seed, Round::Crashes)),
-        (Mutant::ServedBlockBecomesSure, 300, |seed| P::only(seed, Round::RotWithoutChecksum)),
-        (Mutant::ResyncUnchecked, 300, |seed| P::only(seed, Round::Separated)),
-        (Mutant::ResyncSkipsBadBlock, 300, |seed| P::only(seed, Round::Separated)),
-        (Mutant::HealWithoutLock, 300, |seed| P::only(seed, Round::OneFault)),
-        (Mutant::OlderSoftwareKeepsAnchor, 300, P::with_older_software),
+        (Mutant::OpenNotDurable, 1000, |seed| P::only(seed, Round::Crashes)),
+        (Mutant::WriteBeforeOpen, 1000, |seed| P::only(seed, Round::Crashes)),
+        (Mutant::CloseBeforeDataFlush, 1000, |seed| P::only(seed, Round::Crashes)),
+        (Mutant::CloseBeforeTableFlush, 1000, |seed| P::only(seed, Round::Crashes)),
+        (Mutant::CloseDuringWrite, 1000, |seed| P::only(seed, Round::Crashes)),
+        (Mutant::SureAfterCrash, 1000, |seed| P::only(seed, Round::Crashes)),
+        (Mutant::RecomputeAfterCrash, 1000, |seed| P::only(seed, Round::RotAtRest)),
+        (Mutant::HintsNeverUpgraded, 1000, |seed| P::only(seed, Round::Crashes)),
+        (Mutant::NoSecondRead, 1000, |seed| P::only(seed, Round::Crashes)),
+        (Mutant::NoRegionDigest, 1000, |seed| P::only(seed, Round::Separated)),
+        (Mutant::BadNotDurable, 1000, |seed| P::only(seed, Round::RotAndCrashes)),
+        (Mutant::LeaveBadLazily, 1000, |seed| P::only(seed, Round::RotAndCrashes)),
+        (Mutant::LeaveBadBeforeData, 1000, |seed| P::only(seed, Round::RotAndCrashes)),
+        (Mutant::HealingWriteWithoutFua, 1000, |seed| P::only(seed, Round::RotAtRest)),
+        (Mutant::PartialWriteUnchecked, 1000, |seed| P::only(seed, Round::OneFault)),
+        (Mutant::PartialWriteKeepsCrc, 1000, |seed| P::only(seed, Round::Separated)),
+        (Mutant::TrimKeepsEntries, 1000, |seed| P::only(seed, Round::Crashes)),
+        (Mutant::SnapshotStaysOpen, 1000, |seed| P::only(seed, Round::Detach)),
+        (Mutant::GrowDropsChange, 1000, P::with_growth),
+        (Mutant::HintHealsFromAnyCopy, 1000, |seed| P::only(seed, Round::Crashes)),
+        (Mutant::HealFromMarkedCopy, 1000, |seed| P::only(seed, Round::Separated)),
+        (Mutant::NoCrashWitness, 1000, |seed| P::only(seed, Round::RotAtRest)),
+        (Mutant::NoHealByChecksum, 1000, |seed| P::only(seed, Round::RotBeforeResync)),
+        (Mutant::ServedHintStays, 1000, |seed| P::only(seed, Round::RotWithoutWitness)),
+        (Mutant::ServedBlockBecomesSure, 1000, |seed| P::only(seed, Round::RotWithoutChecksum)),
+        (Mutant::ResyncUnchecked, 1000, |seed| P::only(seed, Round::Separated)),
+        (Mutant::ResyncSkipsBadBlock, 1000, |seed| P::only(seed, Round::Separated)),
+        (Mutant::HealWithoutLock, 1000, |seed| P::only(seed, Round::OneFault)),
+        (Mutant::OlderSoftwareKeepsAnchor, 1000, P::with_older_software),
     ]
 }
 
@@ -73,10 +70,6 @@ impl Profiles for Profile {
         pair(seed, Fault::Kill).with_checksums(Mode::Intermittent)
     }
 
-    fn with_disk_errors(seed: u64) -> Self {
-        pair(seed, Fault::DiskError).with_checksums(Mode::Intact)
-    }
-
     fn with_growth(seed: u64) -> Self {
         Self { grows: Some(SECOND / 2), ..pair(seed, Fault::Stall) }.with_checksums(Mode::Intact)
     }
@@ -89,10 +82,6 @@ impl Profiles for copies::Profile {
 
     fn with_older_software(seed: u64) -> Self {
         Self::draw(seed, Features::default()).with_many(&[copies::Fault::Kill]).with_checksums(Mode::Intermittent)
-    }
-
-    fn with_disk_errors(seed: u64) -> Self {
-        Self::draw(seed, Features::default()).with_many(&[copies::Fault::DiskError]).with_checksums(Mode::Intact)
     }
 
     fn with_growth(seed: u64) -> Self {
