@@ -16,7 +16,10 @@ const HEADING: &str = "
 pub(in crate::cli) fn as_comments(view: &StorageView) -> String {
     let mut commands = pools(view);
     commands.extend(view.volumes.iter().flat_map(volume));
-    commands.extend(view.volumes.iter().flat_map(|volume| &volume.schedules).map(schedule));
+    let mut schedules: Vec<_> = view.volumes.iter().flat_map(|volume| &volume.schedules).collect();
+    // `--from-snapshot` needs the schedule that it names.
+    schedules.sort_by_key(|it| it.from_snapshot.is_some());
+    commands.extend(schedules.into_iter().map(schedule));
     let lines: String = commands.iter().map(|command| format!("# shimai {command}\n")).collect();
     if lines.is_empty() { lines } else { [HEADING, &lines].concat() }
 }
@@ -58,13 +61,15 @@ fn volume(volume: &VolumeView) -> Vec<String> {
 fn schedule(schedule: &ScheduleView) -> String {
     let mut command = format!("schedule create {} {}", schedule.volume, schedule.job);
     command.extend([
-        option("name", schedule.name.as_ref().filter(|name| *name != "default")),
+        option("name", schedule.name.as_ref()),
         option("every", Some(format_interval(schedule.every_seconds))),
         option("at", schedule.at.as_ref()),
         option("keep", schedule.keep),
         option("to", schedule.directory.as_ref()),
         option("with", &schedule.with),
         option("encrypt-to", &schedule.recipients),
+        option("from-snapshot", schedule.from_snapshot.as_ref()),
+        option("stall-timeout", schedule.stall_seconds.map(format_interval)),
     ]);
     command
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::catalog::{self, PoolChange, Schedule, ScheduleId, SnapshotRetention, Volume};
+use crate::cluster::catalog::{self, CatalogError, PoolChange, Schedule, ScheduleId, SnapshotRetention, Volume};
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
 use crate::daemon::host::error::RequestError;
@@ -30,7 +30,12 @@ pub(super) async fn run(
     let state = manager.consensus().latest();
     let mut volumes = vec![(owner, state.catalog().volume(owner)?)];
     for volume in &schedule.with {
-        volumes.push((volume.as_str(), state.catalog().volume(volume)?));
+        let missing = || {
+            CatalogError::new(format!(
+                "the volume {volume} no longer exists; delete this schedule, and create it again without that volume"
+            ))
+        };
+        volumes.push((volume.as_str(), state.catalog().volumes.get(volume).ok_or_else(missing)?));
     }
     let name = snapshot_name(&volumes, id, schedule.last_start.unwrap_or_default());
     let mut retentions = Vec::new();
