@@ -61,7 +61,7 @@ fn former_majority_cannot_disturb_a_rebuilt_cluster_and_keeps_its_later_writes(r
     lab.wait_for_output(1, "cluster status", "is not a member of this cluster");
     lab.kill(0);
     lab.start(0, None);
-    lab.ok(0, "volume move data alpha");
+    lab.wait_for_output(0, "role data", "Primary");
     assert_eq!((lab.first_byte(0, "data"), lab.first_byte(1, "data")), (2, 3));
     lab.fill("data", 4);
 
