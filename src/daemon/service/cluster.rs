@@ -420,6 +420,8 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
         None => {}
     }
     if let Some(manager) = &current {
+        // Without quorum the services are about to stop, and nothing would unmount them once the manager is gone.
+        let _ = tokio::time::timeout(crate::cluster::grants::SELF_STOP_TIMEOUT, manager.retire()).await;
         manager.stand_down().await;
     }
     drop(current);
