@@ -55,7 +55,7 @@ fn former_majority_cannot_disturb_a_rebuilt_cluster_and_keeps_its_later_writes(r
     lab.fill("data", 3);
     assert_eq!(scanned(&lab, &[0, 1], "alpha", "behind")["is-newest"], false);
     let later = scanned(&lab, &[0, 1], "bravo", "in-sync");
-    assert_has(&lab.ok(0, "cluster rebuild --confirm lab"), "it lacks any write that other members have acknowledged");
+    assert_has(&lab.ok(0, "cluster rebuild --confirm lab"), "it lacks acknowledged writes if the other members");
 
     lab.network.heal();
     lab.wait_for_output(1, "cluster status", "is not a member of this cluster");

@@ -191,7 +191,7 @@ pub enum Warning {
     )]
     FewerCopies { volume: String, copies: usize, before: usize },
     #[error(
-        "WARNING: this copy of {volume} was in sync, but lacks any write that its cluster acknowledged after it had lost that node or disk"
+        "WARNING: this copy of {volume} was in sync, but lacks acknowledged writes if its cluster went on after it had lost that node or disk"
     )]
     ImportedInSync { volume: String },
     #[error("WARNING: {risk}")]

@@ -101,6 +101,9 @@ impl Manager {
     pub(super) fn quorum_report(&self, is_explained: bool) -> String {
         let state = self.consensus.latest();
         let (view, mut lines) = (self.consensus.voting_view(&state), Vec::new());
+        if is_explained && !*self.consensus.has_quorum().borrow() {
+            lines.push("If the missing members are lost for good, run `shimai cluster rebuild --dry-run`.".to_owned());
+        }
         lines.extend(state.catalog().voters_max.map(|limit| format!("The cluster keeps {limit} voters.")));
         let others: Vec<&str> =
             view.current.iter().filter(|(_, votes)| **votes == 0).map(|(name, _)| name.as_str()).collect();

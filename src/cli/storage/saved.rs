@@ -45,9 +45,12 @@ fn volume(volume: &VolumeView) -> Vec<String> {
     let mut create = format!("volume create {name} --size {}K --pool {}{rules}", volume.size >> 10, volume.pool);
     create += &option("nodes", Some(nodes.join(",")));
     create += &(option("mount", volume.mount.as_ref()) + &option("vip", volume.vip.as_ref()));
-    // The view masks the secret.
+    if !volume.options.contains_key("disk.checksums") {
+        create += " checksums=off";
+    }
+    // The view masks the secret, and only an adopted volume has a checksum disk.
     let options = volume.options.iter().map(|(key, value)| (key.rsplit('.').next().unwrap_or(key), value));
-    for (key, value) in options.filter(|(key, _)| !["shared-secret", "cram-hmac-alg"].contains(key)) {
+    for (key, value) in options.filter(|(key, _)| !["shared-secret", "cram-hmac-alg", "checksum-disk"].contains(key)) {
         create += &format!(" {key}={}", quoted(value));
     }
     let remote = volume.copies.iter().filter(|copy| copy.is_asynchronous).map(|copy| (copy, "--async"));

@@ -49,7 +49,7 @@ pub(super) fn perform(paths: &[PathBuf], format: Format) -> u8 {
         remark!("no disk was found; the pool `default` is the directory pools/default in the state directory");
     }
     if has(Condition::InSync) {
-        remark!("in-sync: the copy lacks any write that the cluster acknowledged after it had lost that node or disk");
+        remark!("in-sync: the copy is complete, unless the cluster went on after it had lost that node or disk");
     }
     if has(Condition::Behind) {
         remark!("behind: the copy was not in sync, and may lack acknowledged writes");

@@ -176,10 +176,10 @@ async fn inspect(node: &Node, state: &ClusterState) -> Survivor {
 fn findings(state: &ClusterState, survivor: &Survivor) -> Vec<String> {
     let line = |(name, copy): (String, SurvivingCopy)| match copy {
         SurvivingCopy::InSync => format!(
-            "{name}: this copy was in sync when this node last had quorum; it lacks any write that other members have acknowledged without it since"
+            "{name}: this copy was in sync when this node last had quorum; it lacks acknowledged writes if the other members went on after that"
         ),
         SurvivingCopy::InFiles { is_in_sync: true } => format!(
-            "WARNING: {name}: this copy was in sync when this node last had quorum, and lacks any write acknowledged without it since; a resource of .res files waits for `shimai primary --force {name}`"
+            "WARNING: {name}: this copy was in sync when this node last had quorum, and lacks acknowledged writes if the other members went on; a resource of .res files waits for `shimai primary --force {name}`"
         ),
         SurvivingCopy::Behind | SurvivingCopy::InFiles { is_in_sync: false } => format!(
             "WARNING: {name}: this copy was not in sync, and may lack acknowledged writes; it is served only after `shimai primary --force {name}`"
@@ -191,7 +191,7 @@ fn findings(state: &ClusterState, survivor: &Survivor) -> Vec<String> {
             "WARNING: {name}: the disk cannot be read, and may lack acknowledged writes; when it is back, it is served only after `shimai primary --force {name}`"
         ),
         SurvivingCopy::Absent => format!(
-            "WARNING: {name}: this node has no copy; join a node that has one and run `shimai primary --force {name}` there, or use a backup"
+            "WARNING: {name}: this node has no copy; join a node that has one and run `shimai primary --force {name}` there, or run `shimai volume delete {name}` and create it from a backup"
         ),
     };
     survivor.copies(state).into_iter().map(line).collect()
