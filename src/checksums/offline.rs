@@ -32,6 +32,15 @@ impl TableReader {
         matches!(self.records.get(region as usize), Some(Record::Blank { .. }))
     }
 
+    /// True if the map alone shows that all of `blocks` are sure zeroes.
+    pub(crate) fn are_zeroes(&self, blocks: &Range<u64>) -> bool {
+        let length = self.anchor.geometry.region_blocks();
+        (blocks.start / length..blocks.end.div_ceil(length)).all(|region| {
+            let wanted = length.min(blocks.end - region * length);
+            matches!(self.records.get(region as usize), Some(Record::Blank { zero_blocks }) if u64::from(*zero_blocks) >= wanted)
+        })
+    }
+
     /// The entries of [`Anchor::blocks_of_region`]. `read` returns a byte range of the disk.
     ///
     /// # Errors

@@ -36,7 +36,7 @@ use crate::model::units::BLOCK_BYTES;
 
 pub use self::check_resize::check_resize;
 pub use self::device::Obstacle;
-pub(crate) use self::image::DiskImage;
+pub(crate) use self::image::{DiskImage, Entries};
 pub(crate) use self::import::{FoundMetadata, read_found_metadata, reset_for_import};
 pub(crate) use self::initial::{INITIAL_STRIPING, create_initial_md, read_stopped_disk};
 pub(crate) use self::new_table::{NewTable, erase_stale_anchor};

@@ -27,8 +27,26 @@ const CACHED_REGIONS_MAX: usize = 64;
 /// The number of blocks that a check reads at once.
 const PIECE_BLOCKS: usize = 256;
 
-/// The number of entries that are compared with a hole at once.
-const HOLE_STEP_BLOCKS: u64 = 1 << 16;
+/// The entries of a range of blocks. Most ranges of a large, empty volume need no list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Entries {
+    /// All blocks are sure zeroes.
+    Zeroes,
+    /// The entries of the first blocks. The others are unknown.
+    Listed(Vec<Entry>),
+}
+
+impl Entries {
+    /// Returns one entry for each of the range's `count` blocks.
+    pub(crate) fn to_list(&self, count: usize) -> Vec<Entry> {
+        let (mut list, rest) = match self {
+            Self::Zeroes => (Vec::new(), Entry::Sure(ZERO_CRC)),
+            Self::Listed(list) => (list.clone(), Entry::Unknown),
+        };
+        list.resize(count, rest);
+        list
+    }
+}
 
 /// A block that is unreadable, or does not match its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,8 +104,13 @@ impl DiskImage {
         self.bytes.div_ceil(BLOCK_BYTES)
     }
 
+    pub(crate) fn entries(&mut self, blocks: Range<u64>) -> io::Result<Entries> {
+        let are_zeroes = self.table.as_ref().is_some_and(|(_, reader)| reader.are_zeroes(&blocks));
+        if are_zeroes { Ok(Entries::Zeroes) } else { self.list(blocks).map(Entries::Listed) }
+    }
+
     /// Returns one entry for each of `blocks`.
-    pub(crate) fn entries(&mut self, blocks: Range<u64>) -> io::Result<Vec<Entry>> {
+    fn list(&mut self, blocks: Range<u64>) -> io::Result<Vec<Entry>> {
         let (mut found, mut at) = (Vec::new(), blocks.start);
         while let Some((anchor, reader)) = self.table.as_ref().filter(|(it, _)| at < blocks.end.min(it.blocks)) {
             let length = anchor.geometry.region_blocks();
@@ -122,7 +145,7 @@ impl DiskImage {
             return self.read_raw(range).map(Ok);
         }
         let first = range.start / BLOCK_BYTES;
-        let entries = self.entries(first..range.end.div_ceil(BLOCK_BYTES))?;
+        let entries = self.list(first..range.end.div_ceil(BLOCK_BYTES))?;
         Ok(self.read_blocks(first, &entries).map(|mut data| {
             data.truncate((range.end - first * BLOCK_BYTES) as usize);
             data.drain(..(range.start % BLOCK_BYTES) as usize);
@@ -130,13 +153,23 @@ impl DiskImage {
         }))
     }
 
-    /// Returns the blocks from `first` on that do not match `entries`. It reads the disk, not the page cache.
-    pub(crate) fn check(&self, first: u64, entries: &[Entry]) -> io::Result<Vec<DamagedBlock>> {
+    /// Returns those of `blocks` that do not match the disk's own table.
+    pub(crate) fn check(&mut self, blocks: Range<u64>) -> io::Result<Vec<DamagedBlock>> {
+        self.entries(blocks.clone()).and_then(|entries| self.compare(blocks, &entries))
+    }
+
+    /// Returns those of `blocks` that do not match `entries`. It reads the disk, not the page cache.
+    pub(crate) fn compare(&self, blocks: Range<u64>, entries: &Entries) -> io::Result<Vec<DamagedBlock>> {
+        let (first, count) = (blocks.start, (blocks.end - blocks.start) as usize);
         // Readahead would fill the cache for preallocated ranges, which then no longer count as holes.
         posix_fadvise(&self.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM)?;
-        let (whole, mut damaged) = (self.byte_range(first, entries.len()), Vec::new());
+        let (whole, mut damaged) = (self.byte_range(first, count), Vec::new());
         self.drop_cache(&whole)?;
         let holes = self.raw_holes(whole.clone(), usize::MAX)?;
+        if *entries == Entries::Zeroes && holes.first() == Some(&whole) {
+            return Ok(damaged);
+        }
+        let entries = entries.to_list(count);
         for (first, entries) in (first..).step_by(PIECE_BLOCKS).zip(entries.chunks(PIECE_BLOCKS)) {
             let piece = self.byte_range(first, entries.len());
             let hole = holes.get(holes.partition_point(|hole| hole.end < piece.end));
@@ -152,15 +185,22 @@ impl DiskImage {
     /// Returns the first holes in a range. A hole ends where the table expects data, because a write was lost there.
     pub(crate) fn holes(&mut self, range: Range<u64>, holes_max: usize) -> io::Result<Vec<Range<u64>>> {
         let mut holes = self.raw_holes(range, holes_max)?;
-        let has_table = self.has_table();
-        for hole in holes.iter_mut().filter(|_| has_table) {
-            let (mut first, end) = (hole.start / BLOCK_BYTES, hole.end.div_ceil(BLOCK_BYTES));
-            while first * BLOCK_BYTES < hole.end {
-                let entries = self.entries(first..end.min(first + HOLE_STEP_BLOCKS))?;
-                if let Some(index) = entries.iter().position(|entry| !entry.allows_hole()) {
-                    hole.end = hole.start.max((first + index as u64) * BLOCK_BYTES);
+        let Some(length) = self.table.as_ref().map(|(anchor, _)| anchor.geometry.region_blocks()) else {
+            return Ok(holes);
+        };
+        for hole in &mut holes {
+            let (start, end) = (hole.start / BLOCK_BYTES, hole.end.div_ceil(BLOCK_BYTES));
+            for region in start / length..end.div_ceil(length) {
+                if self.table.as_ref().is_some_and(|(_, reader)| reader.is_blank(region)) {
+                    continue;
                 }
-                first += HOLE_STEP_BLOCKS;
+                let first = start.max(region * length);
+                if let Some(index) =
+                    self.list(first..end.min((region + 1) * length))?.iter().position(|it| !it.allows_hole())
+                {
+                    hole.end = hole.start.max((first + index as u64) * BLOCK_BYTES);
+                    break;
+                }
             }
         }
         holes.retain(|hole| !hole.is_empty());

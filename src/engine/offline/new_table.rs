@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::image::anchor_block;
-use crate::checksums::{Anchor, Entry, Geometry, TableWriter};
+use super::image::{Entries, anchor_block};
+use crate::checksums::{Anchor, Geometry, TableWriter};
 use crate::io::random::random_u64;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::model::units::BLOCK_BYTES;
@@ -45,15 +45,18 @@ impl NewTable {
         self.write_anchor()
     }
 
-    /// Completes the table with the entries that `source` returns for each range of blocks. Missing ones are unknown.
-    pub(crate) fn write_entries(self, source: &mut dyn FnMut(Range<u64>) -> io::Result<Vec<Entry>>) -> io::Result<()> {
-        let (mut writer, length) = (TableWriter::new(self.anchor), self.anchor.geometry.region_blocks());
+    /// Completes the table with the entries that `source` returns for each range of blocks.
+    pub(crate) fn write_entries(self, source: &mut dyn FnMut(Range<u64>) -> io::Result<Entries>) -> io::Result<()> {
+        let (mut writer, mut written) = (TableWriter::new(self.anchor), 0_u64);
         for region in 0..self.anchor.regions() {
-            let entries = source(region * length..self.anchor.blocks.min((region + 1) * length))?;
-            if let Some((offset, bytes)) = writer.region(region, &entries) {
-                self.file.write_all_at(&bytes, offset)?;
-            }
-            if (region + 1).is_multiple_of(UNFLUSHED_REGIONS_MAX) {
+            let Entries::Listed(entries) = source(self.anchor.blocks_of_region(region))? else {
+                writer.set_zeroes(region);
+                continue;
+            };
+            let Some((offset, bytes)) = writer.region(region, &entries) else { continue };
+            self.file.write_all_at(&bytes, offset)?;
+            written += 1;
+            if written.is_multiple_of(UNFLUSHED_REGIONS_MAX) {
                 self.file.sync_data()?;
             }
         }

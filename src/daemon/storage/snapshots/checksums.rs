@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::entries::ENTRIES_MAX;
+use super::entries::{ENTRIES_MAX, NO_TABLE};
 use super::healing;
 use super::part_reader::PartReader;
 use super::transfer::TransferError;
@@ -16,7 +16,7 @@ use crate::checksums::{Entry, ZERO_CRC};
 use crate::cluster::catalog::{Disk, SAFETY_LEVEL};
 use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::PoolError;
-use crate::engine::offline::{DiskImage, NewTable};
+use crate::engine::offline::{DiskImage, Entries, NewTable};
 use crate::model::units::BLOCK_BYTES;
 
 /// The checksums of a snapshot. All methods block.
@@ -45,7 +45,7 @@ impl SnapshotChecksums {
             return Ok(None);
         }
         let mut parts = PartReader::new(node, part)?;
-        let has_table = !parts.entries(0..1)?.is_empty();
+        let has_table = parts.entries(0..1)? != NO_TABLE;
         Ok(has_table.then(|| Self { node: Arc::clone(node), part: part.clone(), parts }))
     }
 
@@ -71,18 +71,19 @@ impl SnapshotChecksums {
         image: &DiskImage,
         blocks: Range<u64>,
         has_table: bool,
-    ) -> io::Result<Vec<Entry>> {
+    ) -> io::Result<Entries> {
         if !(disk.is_wanted)() {
             return Err(io::Error::other(TransferError::Cancelled));
         }
-        let count_below = |end: u64| (end.clamp(blocks.start, blocks.end) - blocks.start) as usize;
-        let (first, count, mut entries) = (blocks.start, count_below(image.blocks()), Vec::new());
-        if count > 0 {
-            entries = self.parts.entries(first..first + count as u64).map_err(io::Error::other)?;
-            entries.resize(count, Entry::Unknown);
+        let below = |end: u64| blocks.start..end.clamp(blocks.start, blocks.end);
+        let (copied, used) = (below(image.blocks()), below(disk.size.div_ceil(BLOCK_BYTES)));
+        let (mut entries, mut damaged) = (Entries::Zeroes, Vec::new());
+        if !copied.is_empty() {
+            entries = self.parts.entries(copied.clone()).map_err(io::Error::other)?;
+            if !(disk.is_shared && has_table) {
+                damaged = image.compare(copied.clone(), &entries)?;
+            }
         }
-        let damaged =
-            if count == 0 || disk.is_shared && has_table { Vec::new() } else { image.check(first, &entries)? };
         if !damaged.is_empty() {
             // This node's own part, if it has one, is the likely origin of the damage.
             healing::heal(&self.node, &self.part, &damaged.iter().map(|it| it.block).collect::<Vec<_>>());
@@ -91,7 +92,11 @@ impl SnapshotChecksums {
                 return Err(io::Error::other(TransferError::BadBlock { offset: block.offset() }));
             }
         }
-        entries.resize(count_below(disk.size.div_ceil(BLOCK_BYTES)), Entry::Sure(ZERO_CRC));
-        Ok(entries)
+        if entries == Entries::Zeroes && used == blocks {
+            return Ok(entries);
+        }
+        let mut list = entries.to_list(copied.count());
+        list.resize(used.count(), Entry::Sure(ZERO_CRC));
+        Ok(Entries::Listed(list))
     }
 }

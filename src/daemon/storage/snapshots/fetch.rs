@@ -13,11 +13,11 @@ use super::chunk::{Chunk, ChunkWriter, InitialContents};
 use super::part_reader::local_entries;
 use super::transfer::{QUEUE_MAX, TransferError, check_room, read_part, snapshots_of};
 use super::{Question, TOPIC, entries};
-use crate::checksums::Entry;
 use crate::cluster::catalog::{self, Disk, DiskId, Snapshot};
 use crate::cluster::state::ClusterState;
 use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::{PoolError, PoolStorage};
+use crate::engine::offline::Entries;
 use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::consensus::{CallError, DataConnection};
 use crate::manager::{Manager, ROLLOUT};
@@ -98,11 +98,7 @@ impl Fetcher {
     }
 
     /// Returns the checksums of `blocks`. They are empty if the part has no table.
-    pub(super) async fn read_entries(
-        &self,
-        source: &mut Source,
-        blocks: Range<u64>,
-    ) -> Result<Vec<Entry>, TransferError> {
+    pub(super) async fn read_entries(&self, source: &mut Source, blocks: Range<u64>) -> Result<Entries, TransferError> {
         let (volume, disk) = (self.volume.clone(), source.disk);
         if source.node == self.node.name() {
             return self.read_locally(move |node| local_entries(node, &volume, disk, blocks)).await;

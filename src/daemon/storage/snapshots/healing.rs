@@ -39,8 +39,7 @@ fn try_heal(node: &Arc<Node>, disk: &Disk, blocks: &[u64]) -> Result<(), Transfe
     let failed = |source| TransferError::Read { path: disk.path.clone(), source };
     let (mut image, mut damaged) = (DiskImage::open(Path::new(&disk.path), size).map_err(failed)?, Vec::new());
     for run in blocks.chunk_by(|one, next| one + 1 == *next) {
-        let entries = image.entries(run[0]..run[0] + run.len() as u64).map_err(failed)?;
-        damaged.extend(image.check(run[0], &entries).map_err(failed)?);
+        damaged.extend(image.check(run[0]..run[0] + run.len() as u64).map_err(failed)?);
     }
     let mut left = damaged.clone();
     // The operator may have reused an adopted disk that a rollback has left behind.

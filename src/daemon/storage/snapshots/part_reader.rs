@@ -11,10 +11,10 @@ use super::chunk::Chunk;
 use super::entries::{self, ENTRIES_MAX};
 use super::fetch::{Fetcher, READ_ATTEMPTS, READ_RETRY_DELAY, Source};
 use super::transfer::{TransferError, ready_part, snapshots_of};
-use crate::checksums::{Entry, block_crc};
+use crate::checksums::block_crc;
 use crate::cluster::catalog::{Disk, DiskId};
 use crate::daemon::storage::node::Node;
-use crate::engine::offline::DiskImage;
+use crate::engine::offline::{DiskImage, Entries};
 use crate::io::task::{spawn, spawn_blocking};
 use crate::manager::consensus::MemberCall;
 
@@ -50,7 +50,7 @@ impl PartReader {
     }
 
     /// Returns the entries of the first part that replies. They are empty if that part has no table.
-    pub(super) fn entries(&mut self, blocks: Range<u64>) -> Result<Vec<Entry>, TransferError> {
+    pub(super) fn entries(&mut self, blocks: Range<u64>) -> Result<Entries, TransferError> {
         let mut failure = TransferError::NoSource;
         for _ in 0..READ_ATTEMPTS * self.parts.len() {
             let (fetcher, source, blocks) =
@@ -110,13 +110,13 @@ pub(super) fn local_entries(
     volume: &str,
     disk: DiskId,
     blocks: Range<u64>,
-) -> Result<Vec<Entry>, TransferError> {
+) -> Result<Entries, TransferError> {
     let (disk, size) = ready_part(node, volume, disk)?;
     let read = DiskImage::open(Path::new(&disk.path), size).and_then(|mut image| {
         if blocks.is_empty() || blocks.end - blocks.start > ENTRIES_MAX {
             return Err(std::io::ErrorKind::InvalidInput.into());
         }
-        if image.has_table() { image.entries(blocks) } else { Ok(Vec::new()) }
+        if image.has_table() { image.entries(blocks) } else { Ok(entries::NO_TABLE) }
     });
     read.map_err(|source| TransferError::Read { path: disk.path, source })
 }

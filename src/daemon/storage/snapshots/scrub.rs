@@ -84,7 +84,9 @@ impl Scrubber {
             for (_, snapshot, disk) in Vec::from_iter(ready_parts(state, name, node.name())) {
                 let record = scrub_records::of(node, disk.id);
                 if !record.bad.is_empty() {
-                    let online = snapshot.parts.keys().filter(|it| catalog::is_online(state, it)).cloned().collect();
+                    let online =
+                        snapshot.parts.iter().filter(|(it, part)| part.is_ready && catalog::is_online(state, it));
+                    let online = online.map(|(it, _)| it.clone()).collect();
                     self.retry_bad_blocks(node, disk, record.bad.iter().copied().collect(), online).await;
                 }
                 let Some(interval) = options.scrub_interval.filter(|_| !self.failed.contains_key(&disk.id)) else {
@@ -156,7 +158,7 @@ fn step(node: &Arc<Node>, disk: &Disk, blocks: u64) -> Result<bool, TransferErro
     let first = scrub_records::of(node, disk.id).position.min(image.blocks());
     let end = image.blocks().min(first + blocks);
     if image.has_table() {
-        let damaged = image.entries(first..end).and_then(|entries| image.check(first, &entries)).map_err(failed)?;
+        let damaged = image.check(first..end).map_err(failed)?;
         if !damaged.is_empty() {
             healing::heal(node, disk, &damaged.iter().map(|it| it.block).collect::<Vec<_>>());
         }

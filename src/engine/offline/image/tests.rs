@@ -25,14 +25,15 @@ fn disk(entry: fn(u32) -> Entry) -> NamedTempFile {
     }
     let metadata = create_initial_md(disk.path(), BYTES, Some(0x100), 1).unwrap();
     let table = NewTable::plan(disk.path(), BYTES, Some(metadata)).unwrap();
-    table.write_entries(&mut |blocks| Ok(entries[blocks.start as usize..blocks.end as usize].to_vec())).unwrap();
+    table
+        .write_entries(&mut |blocks| Ok(Entries::Listed(entries[blocks.start as usize..blocks.end as usize].to_vec())))
+        .unwrap();
     disk
 }
 
 fn damaged(disk: &NamedTempFile) -> Vec<u64> {
     let mut image = DiskImage::open(disk.path(), BYTES).unwrap();
-    let entries = image.entries(0..image.blocks()).unwrap();
-    image.check(0, &entries).unwrap().iter().map(|it| it.block).collect()
+    image.check(0..image.blocks()).unwrap().iter().map(|it| it.block).collect()
 }
 
 #[test]
@@ -88,4 +89,17 @@ fn table_survives_a_move_of_the_metadata_but_not_new_metadata() {
     assert_eq!(damaged(&disk), [0]);
     create_initial_md(disk.path(), BYTES, None, 1).unwrap();
     assert!(!DiskImage::open(disk.path(), BYTES).unwrap().has_table());
+}
+
+#[test]
+fn blank_regions_need_no_list_and_data_in_them_is_damage() {
+    let disk = NamedTempFile::new().unwrap();
+    disk.as_file().set_len(228 << 20).unwrap();
+    NewTable::plan(disk.path(), BYTES, None).unwrap().write_blank((BORDER + 1) * BLOCK_BYTES).unwrap();
+    let mut image = DiskImage::open(disk.path(), BYTES).unwrap();
+    assert_eq!(image.entries(5..BORDER + 1).unwrap(), Entries::Zeroes);
+    assert_eq!(image.entries(BORDER..BORDER + 2).unwrap().to_list(2), [Entry::Sure(ZERO_CRC), Entry::Unknown]);
+    assert!(image.check(0..BORDER).unwrap().is_empty());
+    disk.as_file().write_all_at(&[8], 9 * BLOCK_BYTES).unwrap();
+    assert_eq!(image.check(0..BORDER).unwrap(), [DamagedBlock { block: 9, expected: Some(ZERO_CRC) }]);
 }
