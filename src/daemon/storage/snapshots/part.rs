@@ -24,9 +24,11 @@ use crate::daemon::storage::pools::{Contents, PoolError, PoolStorage, part_bytes
 use crate::engine::offline::{NewTable, erase_stale_anchor};
 use crate::engine::{CopyTarget, SnapshotRequest};
 use crate::io::holes;
+use crate::io::task::spawn_blocking;
 use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 use crate::model::state::DiskState;
+use crate::model::units::BLOCK_BYTES;
 
 /// How other requests reach the task of a part.
 #[derive(Debug)]
@@ -73,6 +75,13 @@ pub(super) async fn build(node: Arc<Node>, volume: String, disk: DiskId, version
     wait_for_state(&task.manager, |state| task.snapshot_in(state).is_none_or(|it| it.state == SnapshotState::Taken))
         .await;
     commit(&task.manager, |edit| catalog::record_part(edit, &task.volume, disk, &outcome)).await;
+    // The part has the bad blocks of the volume, which the health should show before the first scrub.
+    let found = task.running.inspect().await.map(|it| it.checksums).unwrap_or_default();
+    let bad = found.iter().flat_map(|it| &it.bad_offsets).filter(|offset| **offset < task.bytes);
+    let bad: Vec<u64> = bad.map(|offset| offset / BLOCK_BYTES).collect();
+    if !bad.is_empty() {
+        let _ = spawn_blocking(move || super::healing::heal(&node, &task.disk, &bad)).await;
+    }
 }
 
 /// Keeps a part in the table of busy ones.
