@@ -15,7 +15,7 @@ import { advice, badge, card, table, timeline } from './widgets.js';
 
 /** @type {(summary: Summary) => Child[]} */
 export function clusterPage(summary) {
-  if (summary.cluster === null) return [h('h1', {}, `Node ${summary.node}`), warnings(summary), volumeTable(summary.volumes, false)];
+  if (summary.cluster === null) return [h('h1', {}, `Node ${summary.node}`), warnings(summary), volumeTable(summary, false)];
   /** @type {Feed<{items: Pool[]}>} */
   const feed = follow('v1/pools', 10);
   const pools = poolsInUse(feed.value?.items ?? []);
@@ -25,7 +25,7 @@ export function clusterPage(summary) {
     h('h1', {}, `Cluster ${summary.cluster}`),
     warnings(summary),
     totals(summary, feed),
-    volumeTable(summary.volumes, feed.value && button(createVolume(poolNames, nodeCount), 'main')),
+    volumeTable(summary, feed.value && button(createVolume(poolNames, nodeCount), 'main')),
     nodes(summary, pools),
     services(summary),
     timeline(summary.events),

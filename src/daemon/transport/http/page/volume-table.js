@@ -6,7 +6,7 @@ import { labels, size } from './format.js';
 import { badge, card, note, severity, table } from './widgets.js';
 
 /** @import { Child, View } from './dom.js' */
-/** @import { VolumeRow } from './types.js' */
+/** @import { Summary, VolumeRow } from './types.js' */
 
 let filter = '';
 
@@ -37,9 +37,12 @@ const row = volume => ({
   ],
 });
 
-/** @type {(volumes: VolumeRow[], createButton: Child) => View} */
-export function volumeTable(volumes, createButton) {
-  const rows = volumes.filter(matches).sort((one, other) => rank(one) - rank(other)).map(row);
+/** @type {(summary: Summary, createButton: Child) => View} */
+export function volumeTable({ volumes, causes }, createButton) {
+  // A volume whose copies are all in sync can still have bad blocks, or a failed backup.
+  const warned = new Set(causes.flatMap(cause => cause.subjects));
+  const marked = volumes.map(volume => volume.state === 'ready' && warned.has(volume.name) ? { ...volume, state: 'ready, warning' } : volume);
+  const rows = marked.filter(matches).sort((one, other) => rank(one) - rank(other)).map(row);
   const search = h('input', { type: 'search', 'aria-label': 'Filter', placeholder: 'Filter by name, state, node or label', value: filter, oninput });
   return card('Volumes', [filter && h('small', {}, `${rows.length} of ${volumes.length}`), search, createButton],
     rows.length
