@@ -13,7 +13,7 @@ use super::progress::{Progress, ProgressLine};
 use crate::cluster::report::overview::{Overview, VolumeLine};
 use crate::io::clock;
 use crate::model::state::Role;
-use crate::watch::Report;
+use crate::watch::{Report, Warning};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How many polls in a row must agree. This member may not yet have applied a change that another one has committed.
@@ -101,7 +101,11 @@ fn judge(report: &Report, catalog: &[String], name: Option<&str>) -> Verdict {
     // A disabled volume is down on purpose. The cluster has its own warning for any other volume without a Primary.
     let mut intended = report.warnings_of_resources();
     intended.retain(|it| volume(&it.subject).is_some_and(|volume| volume.granted_to.is_none()));
-    if let Some(warning) = report.warnings.iter().find(|it| is_selected(&it.subject) && !intended.contains(it)) {
+    // A service that runs again keeps its failures until an operator cleans them up.
+    let is_past =
+        |it: &Warning| name.is_some() && it.command == Some(format!("shimai resource cleanup {}", it.subject));
+    let counts = |it: &&Warning| is_selected(&it.subject) && !intended.contains(it) && !is_past(it);
+    if let Some(warning) = report.warnings.iter().find(counts) {
         return Verdict::Waiting(format!("{}: {}", warning.subject, warning.fact));
     }
     if let Some(name) = catalog.iter().find(|it| is_selected(it) && volume(it).is_none()) {

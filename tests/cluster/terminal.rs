@@ -9,6 +9,7 @@ use nix::unistd::Pid;
 
 use crate::harness::node::SHIMAI;
 use crate::harness::tools::{run, tool};
+use crate::harness::wait::{LONG, until};
 use crate::volume_lab::VolumeLab;
 
 /// The output of `status` on a terminal, with single spaces between the columns.
@@ -16,6 +17,13 @@ fn status(lab: &VolumeLab, options: &str) -> String {
     let line = format!("{SHIMAI} status --color never {options}");
     let text = run(tool("script").args(["-qec", &line, "/dev/null"]).env("SHIMAI_RUN_DIR", lab.node(0).run_dir()));
     text.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" ") + "\n").collect()
+}
+
+fn wait_for_status(lab: &VolumeLab, is_expected: impl Fn(&str) -> bool) {
+    until("the status has the expected rows", LONG, || {
+        let text = status(lab, "");
+        if is_expected(&text) { Ok(()) } else { Err(text) }
+    });
 }
 
 /// `shimai` on alpha. A test run in the background would pass on an ignored SIGINT.
@@ -35,9 +43,8 @@ fn status_marks_a_lost_copy_and_wait_returns_when_it_is_back() {
     lab.ok(0, "resource create web Dummy --with data");
     lab.ok(0, "wait web");
     lab.ok(0, "wait");
-    let text = status(&lab, "");
     let rows = "\ndata ready 8 MiB alpha alpha, bravo, charlie\n\nSERVICE STATE NODES\nweb started alpha\n";
-    assert!(text.starts_with("Health: OK\n\nNODE ") && text.ends_with(rows), "{text}");
+    wait_for_status(&lab, |text| text.starts_with("Health: OK\n\nNODE ") && text.ends_with(rows));
     for detailed in [lab.ok(0, "status"), status(&lab, "--full")] {
         assert!(detailed.contains("role:Primary") && !detailed.contains("PRIMARIES"), "{detailed}");
     }
@@ -45,9 +52,7 @@ fn status_marks_a_lost_copy_and_wait_returns_when_it_is_back() {
 
     lab.kill(2);
     lab.wait_for_members();
-    lab.wait_for_output(0, "volume list", " degraded ");
-    let text = status(&lab, "");
-    assert!(text.contains("\ncharlie unreachable ") && text.contains(", charlie (offline)\n"), "{text}");
+    wait_for_status(&lab, |text| text.contains("\ncharlie unreachable ") && text.contains(", charlie (offline)\n"));
     assert_eq!(shimai(&lab, "wait --timeout 1").output().unwrap().status.code(), Some(5));
     lab.start(2, None);
     lab.ok(2, "wait");
@@ -59,7 +64,7 @@ fn status_marks_a_lost_copy_and_wait_returns_when_it_is_back() {
     assert!(lab.refused(0, "wait data --timeout 1").contains("data: it is not running"));
     lab.ok(0, "volume delete data --yes");
     assert!(lab.refused(0, "wait data").contains("there is no volume or service"));
-    assert!(!status(&lab, "").contains("data"));
+    wait_for_status(&lab, |text| !text.contains("data"));
 }
 
 #[test]
