@@ -1,5 +1,6 @@
 //! `cluster rebuild`, `cluster readdress`, `pool scan` and `volume import`, with stale copies and returning members.
 
+use crate::harness::disks::write_at;
 use crate::harness::network::{address, inside};
 use crate::harness::tools::run;
 use crate::harness::wait::until;
@@ -98,7 +99,10 @@ fn destroyed_cluster_is_imported_in_place_from_a_stale_copy_by_force(rules: Rule
     lab.join(2, &lab.ok(0, "cluster token"));
 
     assert_has(&lab.refused(0, "volume import data"), "may lack acknowledged writes");
+    write_at(stale["path"].as_str().unwrap().as_ref(), 0, &[0xab]);
     lab.ok(0, "volume import data --force --nodes charlie");
+    assert!(lab.open(0, "data").read(0, 4096).is_err(), "the checksums must survive the import");
+    lab.open(0, "data").write(0, &[2; 4096]).unwrap();
     assert_eq!(lab.copies("data")[0].to_str(), stale["path"].as_str());
     assert_eq!(lab.first_byte(2, "data@first"), 1);
     assert_fails_over_with(&mut lab, 2);
