@@ -35,7 +35,7 @@ pub(crate) struct VolumeCondition {
     pub(crate) verified: Option<Instant>,
     verify_of_copies: Option<(bool, bool)>,
     /// The number of bad blocks, and `Healing::condition`.
-    checksums: Option<(usize, [u64; 3])>,
+    checksums: Option<(usize, [u64; 4])>,
 }
 
 impl Resource {

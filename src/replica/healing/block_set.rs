@@ -13,6 +13,10 @@ impl BlockSet {
         self.0.is_empty()
     }
 
+    pub(super) fn contains(&self, block: u64) -> bool {
+        self.0.get(self.0.partition_point(|it| it.end <= block)).is_some_and(|it| it.contains(&block))
+    }
+
     pub(super) fn insert(&mut self, blocks: Range<u64>) {
         if blocks.is_empty() {
             return;
@@ -71,6 +75,6 @@ mod tests {
         let (mut set, mut blocks) = (BlockSet::default(), (0..3000).map(|number| number * number));
         blocks.clone().for_each(|block| set.insert(block..block + 1));
         assert!(set.0.len() <= RANGES_MAX);
-        assert!(blocks.all(|block| set.0.iter().any(|range| range.contains(&block))));
+        assert!(blocks.all(|block| set.contains(block)));
     }
 }

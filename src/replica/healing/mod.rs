@@ -167,21 +167,27 @@ impl Healing {
         self.scrub.is_table_new() && findings.iter().all(|finding| finding.entry == Entry::Unknown)
     }
 
-    /// The numbers of healed and of undecided blocks, and the time of the last scrub.
+    /// The numbers of healed and of undecided blocks, the time of the last scrub, and whether new damage is being healed.
     #[inline]
-    pub(super) fn condition(&self) -> [u64; 3] {
-        [self.shared.counters.healed, self.scrub.undecided_blocks(), self.scrub.ended_at_s().unwrap_or(0)]
+    pub(super) fn condition(&self) -> [u64; 4] {
+        [
+            self.shared.counters.healed,
+            self.scrub.undecided_blocks(),
+            self.scrub.ended_at_s().unwrap_or(0),
+            self.scrub.is_healing().into(),
+        ]
     }
 
     pub(super) fn status(&self, volume: u16, blocks: u64, bad: &BTreeSet<u64>) -> ChecksumStatus {
         let (scrub, counters) = (self.scrub.status(blocks), self.shared.counters);
+        let unhealed = bad.iter().filter(|block| !self.scrub.is_untried(**block));
         ChecksumStatus {
             volume,
             healed_blocks: counters.healed,
             corrected_blocks: counters.corrected,
             unverified_blocks: counters.unverified,
-            bad_blocks: bad.len() as u64,
-            bad_offsets: bad.iter().take(OFFSETS_MAX).map(|block| block * BLOCK_BYTES).collect(),
+            bad_blocks: unhealed.clone().count() as u64,
+            bad_offsets: unhealed.take(OFFSETS_MAX).map(|block| block * BLOCK_BYTES).collect(),
             is_busy: scrub.is_busy || self.has_jobs(),
             ..scrub
         }

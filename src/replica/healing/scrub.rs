@@ -81,6 +81,8 @@ struct Step {
     id: u64,
     blocks: Range<u64>,
     is_of_pass: bool,
+    /// True if the blocks come from `Scrub::damaged`.
+    is_for_damage: bool,
     since: Instant,
     in_flight: usize,
     /// The blocks that are not known to be good, once the read has ended.
@@ -113,8 +115,8 @@ pub(super) struct Scrub {
     undecided_check: (Instant, u64),
     requests: u64,
     /// True if a read has failed since the start of the last pass.
-has_failed_read: bool,
-is_record_stale: bool,
+    has_failed_read: bool,
+    is_record_stale: bool,
     save_at: Option<Instant>,
     /// The commands that wait for the end of all work, and whether each accepts damaged data.
     commands: Vec<(CommandId, bool)>,
@@ -138,6 +140,17 @@ impl Scrub {
 
     pub(super) fn ended_at_s(&self) -> Option<u64> {
         self.record.ended_at_s
+    }
+
+    /// True if this damaged block is new, and the first attempt to heal it has not ended.
+    pub(super) fn is_untried(&self, block: u64) -> bool {
+        let is_running = self.step.as_ref().is_some_and(|step| step.is_for_damage && step.blocks.contains(&block));
+        (is_running || self.damaged.contains(block)) && !self.unresolved.contains(block)
+    }
+
+    /// True while any block may be untried.
+    pub(super) fn is_healing(&self) -> bool {
+        !self.damaged.is_empty() || self.step.as_ref().is_some_and(|step| step.is_for_damage)
     }
 
     fn has_work(&self) -> bool {
@@ -199,7 +212,7 @@ impl Scrub {
             step.suspect = step.suspect.take().or(span_of(findings));
         } else {
             (step.suspect, step.stage) = (Some(step.blocks.clone()), Stage::Ended);
-self.has_failed_read = true;
+            self.has_failed_read = true;
         }
     }
 
@@ -241,7 +254,10 @@ impl Scrub {
                 (Stage::Reading | Stage::Ended, _) => self.end_step(cx, shared),
             }
         }
-        if self.step.is_none() && self.record.next_block.is_some_and(|next| next >= cx.disk.blocks()) {
+        if self.step.is_none()
+            && self.damaged.is_empty()
+            && self.record.next_block.is_some_and(|next| next >= cx.disk.blocks())
+        {
             self.end_pass(cx, shared);
         }
         self.follow_schedule(cx.out.now, shared);
@@ -249,9 +265,10 @@ impl Scrub {
             self.refuse_commands(cx);
         }
         while self.step.is_none()
+            && let is_for_damage = !self.damaged.is_empty()
             && let Some((blocks, is_of_pass)) = self.next_blocks(cx, shared)
         {
-            self.begin_step(cx, shared.next_id(), blocks, is_of_pass);
+            self.begin_step(cx, shared.next_id(), blocks, is_of_pass, is_for_damage);
         }
         self.reply_to_commands(cx);
         self.save(cx);
@@ -324,7 +341,7 @@ impl Scrub {
         (next < cx.disk.blocks()).then(|| (next..next + STEP_BLOCKS, true))
     }
 
-    fn begin_step(&mut self, cx: &mut Context<'_>, id: u64, blocks: Range<u64>, is_of_pass: bool) {
+    fn begin_step(&mut self, cx: &mut Context<'_>, id: u64, blocks: Range<u64>, is_of_pass: bool, is_for_damage: bool) {
         let blocks = blocks.start..blocks.end.min(cx.disk.blocks());
         let Some(range) = cx.sectors_of(&blocks) else { return };
         if is_of_pass {
@@ -333,7 +350,16 @@ impl Scrub {
         }
         cx.read(id, range);
         let (since, in_flight) = (cx.out.now, 1 + usize::from(is_of_pass));
-        self.step = Some(Step { id, blocks, is_of_pass, since, in_flight, suspect: None, stage: Stage::Reading });
+        self.step = Some(Step {
+            id,
+            blocks,
+            is_of_pass,
+            is_for_damage,
+            since,
+            in_flight,
+            suspect: None,
+            stage: Stage::Reading,
+        });
     }
 
     fn end_step(&mut self, cx: &Context<'_>, shared: &Shared) {
@@ -372,14 +398,18 @@ impl Scrub {
     }
 
     fn reply_to_commands(&mut self, cx: &mut Context<'_>) {
-        let (has_work, is_healing) = (self.has_work(), self.step.is_some() || !self.damaged.is_empty());
+        let (has_work, is_healing) = (self.has_work(), self.is_healing());
         let (number, left) = (cx.disk.settings.number, cx.facts.bad_blocks + self.undecided_blocks());
         for (id, _) in self.commands.extract_if(.., |(_, accepts)| if *accepts { !is_healing } else { !has_work }) {
             let kib = left * BLOCK_BYTES / 1024;
             let message = format!("{kib} KiB of volume {number} are damaged, and no copy could heal them");
-            let result = match left { 0 if self.has_failed_read => Err(refusal(cx, format!("the scrub could not read all of volume {number}"))),
-0 => Ok(()),
-_ => Err(refusal(cx, message)), };
+            let result = match left {
+                0 if self.has_failed_read => {
+                    Err(refusal(cx, format!("the scrub could not read all of volume {number}")))
+                }
+                0 => Ok(()),
+                _ => Err(refusal(cx, message)),
+            };
             cx.out.reply_to_command(id, result);
         }
     }

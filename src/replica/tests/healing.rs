@@ -67,7 +67,8 @@ fn a_plain_read_heals_a_block_only_with_the_expected_checksum() {
 fn a_peer_that_never_replies_costs_only_the_read_and_why_names_the_block() {
     let (mut fixture, _) = damaged_primary();
     let id = fixture.read(5, 1);
-    fixture.advance_time(Duration::from_secs(61));
+    assert_eq!(fixture.resource.warnings(fixture.now, 0), [], "the peer may still heal it");
+    fixture.advance_time(Duration::from_secs(65));
     assert_eq!(fixture.replies.get(&id), Some(&false));
     assert_eq!((fixture.state().disk, fixture.bits()), (DiskState::UpToDate, Vec::new()));
     assert!(fixture.resource.warnings(fixture.now, 0)[0].fact.ends_with("at byte 20480"));

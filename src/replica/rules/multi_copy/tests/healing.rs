@@ -120,6 +120,7 @@ fn a_new_copy_gets_healed_data_and_bad_blocks_as_bad() {
             lab.add_copy();
             let new = hosts.len();
             lab.count_copy(new);
+            settle(&mut lab);
             assert_eq!(*lab.stored(new, 7), 0);
             assert_eq!(status(&lab, new).bad_offsets, [5 * 4096]);
             lab.promote(new);
