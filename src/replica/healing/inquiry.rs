@@ -219,7 +219,10 @@ impl Inquiry {
                     && is_crash_witness(cx, judged[other].place)
                     && cx.is_marked_for_all(block)
             });
-            judged.iter_mut().zip(decisions).for_each(|(copy, decision)| copy.decisions.push(decision));
+            for ((copy, decision), report) in judged.iter_mut().zip(decisions).zip(reports) {
+                copy.decisions.push(decision);
+                copy.report.blocks[index] = report;
+            }
         }
         judged
     }
@@ -258,7 +261,17 @@ fn is_crash_witness(cx: &Context<'_>, place: Place) -> bool {
     matches!(place, Place::Peer(route) if cx.facts.partner(route).is_some_and(|it| it.relation.is_crash_witness))
 }
 
-/// The data of the block with this index from any copy on which it has this checksum.
+/// The data of the block with this index from a copy on which it has this checksum. An older version can have
+/// the same checksum, so a marked copy is the last choice.
 fn data_with(all: &[Judged], index: usize, crc: u32) -> Option<Bytes> {
-    all.iter().filter_map(|copy| block_of(&copy.report, index)).find(|data| block_crc(data) == crc)
+    let matching = all.iter().map(|copy| &copy.report).filter(|report| report.blocks[index].crc == crc);
+    let rank = |report: &Report| {
+        let BlockReport { is_current, entry, .. } = report.blocks[index];
+        (is_current, matches!(entry, Entry::Sure(_)))
+    };
+    let best = matching.clone().map(rank).max()?;
+    matching
+        .filter(|report| rank(report) == best)
+        .filter_map(|report| block_of(report, index))
+        .find(|data| block_crc(data) == crc)
 }
