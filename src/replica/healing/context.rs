@@ -142,9 +142,13 @@ impl Context<'_> {
         (block < bitmap.blocks()).then(|| bitmap.is_set(slot, BlockIndex(block)))
     }
 
-    /// True if a resync will bring the block to every other copy, so that it may still change here.
-    pub(super) fn is_marked_for_all(&self, block: u64) -> bool {
-        self.facts.other_copies.is_some_and(|all| all.iter().all(|node| self.is_marked(node, block) == Some(true)))
+    /// True if a resync will bring the block to every other copy, so that it may still change on the source. That
+    /// is the local disk, or the peer that a diskless Primary reads.
+    pub(super) fn is_marked_for_all(&self, source: Option<Route>, block: u64) -> bool {
+        let others = source.map_or(self.facts.other_copies, |route| {
+            Some(self.disk.memory_marks.as_ref()?.slot_map.owners().without(self.peers[route.peer].settings.node_id))
+        });
+        others.is_some_and(|all| all.iter().all(|node| self.is_marked(node, block) == Some(true)))
     }
 
     /// True if the local state shows that the peer should have the same contents in this block.

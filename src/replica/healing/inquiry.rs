@@ -215,9 +215,12 @@ impl Inquiry {
             };
             let reports: Vec<_> = received.clone().map(of_copy).collect();
             let decisions = decide(&reports, |copy, other| {
-                judged[copy].place == Place::Local
-                    && is_crash_witness(cx, judged[other].place)
-                    && cx.is_marked_for_all(block)
+                let source = match judged[copy].place {
+                    Place::Local => None,
+                    place @ Place::Peer(route) if self.subject == Subject::Read(place) => Some(route),
+                    Place::Peer(_) => return false,
+                };
+                is_crash_witness(cx, judged[other].place) && cx.is_marked_for_all(source, block)
             });
             for ((copy, decision), report) in judged.iter_mut().zip(decisions).zip(reports) {
                 copy.decisions.push(decision);

@@ -20,7 +20,7 @@ impl Rules {
         view: View,
     ) -> Option<Relation> {
         match self {
-            Self::Pair(_) => relation_of_pair(remote, volume, view),
+            Self::Pair(_) => relation_of_pair(local, remote, volume, view),
             Self::MultiCopy(copies) => copies.relation(local, volume, peer, is_resyncing(view)),
         }
     }
@@ -44,7 +44,7 @@ fn is_resyncing(view: View) -> bool {
     matches!(view.conn, ConnectionState::SyncSource | ConnectionState::SyncTarget)
 }
 
-fn relation_of_pair(remote: &Peer, volume: VolumeIndex, view: View) -> Option<Relation> {
+fn relation_of_pair(local: &Volume, remote: &Peer, volume: VolumeIndex, view: View) -> Option<Relation> {
     use ConnectionState as C;
     use DiskState::{Inconsistent, UpToDate};
     let is_merged = match view.conn {
@@ -60,7 +60,8 @@ fn relation_of_pair(remote: &Peer, volume: VolumeIndex, view: View) -> Option<Re
         is_distant: view.conn == C::Ahead,
         is_resyncing: is_resyncing(view),
         equality: if is_merged { Equality::Unmarked(remote.settings.node_id) } else { Equality::Unknown },
-        is_crash_witness: remote.volumes[volume].handshake.differs_only_by_crash
+        is_crash_witness: remote.volumes[volume].handshake.is_crash_witness
+            && local.generations.shared_at_attach.is_some()
             && remote.settings.protocol == ReplicationProtocol::C
             && matches!(view.conn, C::WfBitMapS | C::SyncSource | C::PausedSyncS),
     })

@@ -27,6 +27,9 @@ pub(in crate::replica) struct VolumeGenerations {
     /// True if writes reached only the peer while the local disk was absent or failing. That disk is outdated until a
     /// handshake compares it.
     pub(in crate::replica) disk_missed_writes: bool,
+    /// The generation at the attach, unless the disk had begun it alone, or has had an error since. A peer that has it
+    /// had every flushed write when the checksums of this disk became hints.
+    pub(in crate::replica) shared_at_attach: Option<GenerationId>,
 }
 
 impl VolumeGenerations {
@@ -39,6 +42,7 @@ impl VolumeGenerations {
             next_uuid: None,
             start_times: Vec::new(),
             disk_missed_writes: false,
+            shared_at_attach: None,
         }
     }
 }
@@ -98,8 +102,8 @@ pub(in crate::replica) struct PeerVolumeHandshake {
     pub(in crate::replica) went_ahead: bool,
     /// Why the handshake refused the last disk that the peer attached on this connection.
     pub(in crate::replica) refused_attach: Option<RefuseReason>,
-    /// True until the end of a resync from this node that only a crash has caused: neither disk has begun a generation alone.
-    pub(in crate::replica) differs_only_by_crash: bool,
+    /// True until the end of a resync from this node to a consistent disk of the generation `shared_at_attach`.
+    pub(in crate::replica) is_crash_witness: bool,
 }
 
 impl PeerVolumeHandshake {
@@ -125,6 +129,6 @@ impl PeerVolumeHandshake {
         self.declared_equal = false;
         self.deferred_state = None;
         self.refused_attach = None;
-        self.differs_only_by_crash = false;
+        self.is_crash_witness = false;
     }
 }

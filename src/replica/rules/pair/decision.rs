@@ -297,9 +297,10 @@ impl Resource {
         self.out.log(LogLevel::Info, format!("volume {number}: {verdict}: {}", decision.sentence()));
         let at = &mut self.peers[peer].volumes[volume];
         at.handshake.refused_attach = None;
-        at.handshake.differs_only_by_crash = decision.outcome == Outcome::Source { full: false }
-            && own.current.same_as(other.current)
-            && [own, other].iter().all(|tuple| tuple.bitmap.is_none() && !tuple.inconsistent);
+        at.handshake.is_crash_witness = decision.outcome == Outcome::Source { full: false }
+            && self.volumes[volume].generations.shared_at_attach.is_some_and(|it| it.same_as(other.current))
+            && other.bitmap.is_none()
+            && !other.inconsistent;
         at.split_brain.record(decision.split_brain.then_some(other));
         if decision.split_brain {
             self.commands.run_handler(

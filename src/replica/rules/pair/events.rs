@@ -120,6 +120,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn apply_pair_error_policy(&mut self, volume: VolumeIndex, attempt: Attempt) {
+        self.volumes[volume].generations.shared_at_attach = None;
         let is_resync_source = self.peers.indices().any(|peer| {
             use ConnectionState as C;
             let conn = self.view(volume, peer).conn;
@@ -163,6 +164,9 @@ impl Resource {
         if let Err(refusal) = self.check_attached_disk(volume, from_metadata) {
             return self.run_backing(volume, |backing, cx| backing.fail_attach(cx, command, refusal));
         }
+        let own = self.sole_peer().and_then(|peer| self.own_tuple(volume, peer));
+        self.volumes[volume].generations.shared_at_attach =
+            own.filter(|own| own.bitmap.is_none() && from_metadata > DiskState::Inconsistent).map(|own| own.current);
         self.announce_attached_disk(volume, from_metadata);
         self.out.reply_to_command(command, Ok(()));
     }

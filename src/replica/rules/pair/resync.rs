@@ -134,7 +134,7 @@ impl Resource {
 
     /// Ends a resync on the source: updates the generations if it was clean, then the state.
     pub(in crate::replica) fn finish_source(&mut self, volume: VolumeIndex, peer: PeerIndex, is_clean: bool) {
-        self.peers[peer].volumes[volume].handshake.differs_only_by_crash = false;
+        self.peers[peer].volumes[volume].handshake.is_crash_witness = false;
         let (rules, index) = (
             self.volumes[volume].history_rules(&self.settings),
             self.volumes[volume].generation_index(&self.peers[peer]),
