@@ -208,6 +208,13 @@ pub(super) fn mark(context: &mut Context<'_>, range: SectorRange) {
     record_found(context.out, &mut context.disk);
 }
 
+/// Drops the mark of an earlier verify from a range that has since been healed or overwritten.
+pub(super) fn unmark(context: &mut Context<'_>, range: SectorRange) {
+    if context.disk.record.record().differences != DifferenceState::None && context.facts.are_both_current() {
+        let _ = context.disk.clear_bits(context.peer_settings.node_id, range);
+    }
+}
+
 /// Records that the marks in the bitmap come from a verify.
 pub(in crate::replica) fn record_found(out: &mut Output, disk: &mut LocalDisk<'_>) {
     disk.update_record(out, |record| record.differences = DifferenceState::Found);

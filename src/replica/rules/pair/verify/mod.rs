@@ -187,6 +187,8 @@ impl<'a> Verifier<'a> {
     fn record_verdict(&mut self, context: &mut Context<'_>, range: SectorRange, verdict: Verdict) {
         if verdict == Verdict::Differs {
             differences::mark(context, range);
+        } else if verdict == Verdict::Same && context.disk.has_checksums() {
+            differences::unmark(context, range);
         }
         let Some(verify) = &mut self.state.running else { return };
         let (first, end) = range.blocks_touched();
