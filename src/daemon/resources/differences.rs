@@ -79,7 +79,7 @@ pub(in crate::daemon) async fn perform(
         let work = async {
             let running = node.require(&name)?;
             let is_only_copy = only_copy::is_checked_here(&running).await;
-            match (running.rules(), subcommand) {
+            let result = match (running.rules(), subcommand) {
                 (_, Subcommand::VerifyAndWait) if is_only_copy => only_copy::verify(&running, request, out).await,
                 (_, Subcommand::Repair) if is_only_copy => only_copy::repair(&running, request, out).await,
                 (Rules::MultiCopy, _) => {
@@ -88,7 +88,11 @@ pub(in crate::daemon) async fn perform(
                 (Rules::Pair, Subcommand::VerifyAndWait) => verify_and_wait(&running, request, out).await,
                 (Rules::Pair, Subcommand::List) => list(&running, request, out, &mut listed).await,
                 (Rules::Pair, Subcommand::Repair) => repair(&running, request, out).await,
+            };
+            if !request.options.json && !is_only_copy && (result.is_err() || subcommand == Subcommand::List) {
+                mention_bad_blocks(&running, out).await;
             }
+            result
         };
         match work.await {
             Err(error) if request.resource.is_some() => return Err(error),
@@ -99,6 +103,19 @@ pub(in crate::daemon) async fn perform(
         out.send(Response::Text(format!("{:#}", json!(listed)))).await;
     }
     RequestError::of_several(errors)
+}
+
+/// Explains differences for which no node has the right data.
+async fn mention_bad_blocks(running: &RunningResource, out: &ReplySink) {
+    let statuses = running.inspect().await.map(|found| found.checksums).unwrap_or_default();
+    for status in statuses.iter().filter(|status| status.bad_blocks > 0) {
+        let (name, number, amount) = (running.name(), status.volume, size(status.bad_blocks * 4096));
+        out.send(Response::Text(format!(
+            "{name}/{number}: {amount} are damaged, and no connected copy can heal them. A snapshot or a backup may \
+             have the data; repair --from NODE accepts what that node has."
+        )))
+        .await;
+    }
 }
 
 /// Verifies the volumes one after the other. Fails with the first problem, after all have been verified.

@@ -12,8 +12,11 @@ pub(in crate::replica) fn explain(name: &str, node: &str, status: &ChecksumStatu
         let (kib, offsets) = (status.bad_blocks * 4, offsets.join(", "));
         let accept = format!("then, to accept the damaged data: shimai repair {name}/{number} --from {node}");
         found.push(explanation(
-            format!("{kib} KiB of volume {number} are damaged and cannot be read; the 4 KiB blocks begin at byte {offsets}"),
-            "a block that fails its checksum gives an I/O error until a copy that has it connects, or it is overwritten",
+            format!(
+                "{kib} KiB of volume {number} are damaged and cannot be read; the 4 KiB blocks begin at byte {offsets}"
+            ),
+            "a block that fails its checksum gives an I/O error until a copy that has it connects, or it is \
+             overwritten; a snapshot or a backup may have its data",
             with_notes(format!("verify --wait {name}/{number}"), &["on the Primary", &accept]),
         ));
     }
