@@ -12,12 +12,12 @@ const LAYERS: &[(&str, &[&str])] = &[
     // Other programs use `api` without the daemon.
     ("api", &["model"]),
     ("metadata", &["model"]),
-    ("wire", &["model"]),
+    ("checksums", &["model"]),
+    ("wire", &["model", "checksums::Entry"]),
     ("config", &["model"]),
     ("control", &["model"]),
     ("activity_log", &["model"]),
     ("bitmap", &["model"]),
-    ("checksums", &["model"]),
     ("generation", &["model"]),
     ("nbd", &[]),
     // `cluster` receives the state of volumes as plain values, without importing replication code.
