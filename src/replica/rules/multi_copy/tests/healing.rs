@@ -153,6 +153,11 @@ fn only_a_repair_from_a_named_copy_accepts_a_block_that_is_damaged_everywhere() 
         lab.ask(0, DifferenceRequest::RepairCopies { from: NodeId::new(from), keeps_undo: true }).unwrap();
         assert_eq!(lab.read(5), 9);
         assert_eq!([0, 1, 2].map(|node| status(&lab, node).bad_blocks), [0; 3]);
+
+        *lab.stored(2, 7) = 9;
+        assert_eq!(lab.read_undo_snapshot(2, 7), Err(RequestError::Disk));
+        settle(&mut lab);
+        assert_eq!(lab.read_undo_snapshot(2, 7), Ok(vec![0; 4096]));
     }
 }
 

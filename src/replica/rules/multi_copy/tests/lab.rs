@@ -170,11 +170,13 @@ impl Lab {
     fn new_node(&self, node: usize, disk: Vec<u8>) -> Node {
         let peers: Vec<_> = (0..self.view.set.hosts.len()).filter(|peer| *peer != node).collect();
         let resync = ResyncSettings { rate_kib: 10_000, min_rate_kib: 0, ..ResyncSettings::DEFAULT };
+        // As in a pool, the size leaves room for the table.
+        let size_sectors = if self.has_checksums { BLOCKS * BLOCK_SECTORS } else { 0 };
         let settings = Settings {
             name: "data".into(),
             node_name: name(node),
             node_id: NodeId::new(node as u8).unwrap(),
-            volumes: vec![VolumeSettings { resync, ..VolumeSettings::with_defaults(VolumeNumber(0)) }],
+            volumes: vec![VolumeSettings { resync, size_sectors, ..VolumeSettings::with_defaults(VolumeNumber(0)) }],
             peers: peers.iter().map(|peer| self.peer_settings(node, *peer)).collect(),
             suspend_without_data: false,
             is_managed: true,
@@ -221,7 +223,9 @@ impl Lab {
             self.attach(node);
         }
         self.send_view(node);
-        self.command(node, Command::Connect { discard_my_data: false, without_undo: false }).unwrap();
+        if !self.nodes[node].peers.is_empty() {
+            self.command(node, Command::Connect { discard_my_data: false, without_undo: false }).unwrap();
+        }
     }
 
     pub(super) fn attach(&mut self, node: usize) {
@@ -391,6 +395,12 @@ impl Lab {
     pub(super) fn write(&mut self, block: u64, byte: u8) {
         let id = self.begin_write(block, byte);
         self.await_reply(id).unwrap();
+    }
+
+    pub(super) fn read_undo_snapshot(&mut self, node: usize, block: u64) -> Result<Vec<u8>, RequestError> {
+        let (id, range) = (self.next_id(), SectorRange { start: BlockIndex(block).sector(), sectors: BLOCK_SECTORS });
+        self.handle(node, Event::UndoRead { id: RequestId(id), volume: 0, range });
+        self.await_reply(id)
     }
 
     pub(super) fn begin_read(&mut self, block: u64) -> u64 {
