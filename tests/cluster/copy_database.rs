@@ -109,6 +109,8 @@ fn postgresql_passes_amcheck_after_1000_blocks_were_damaged(rules: Rules) {
     cluster.sh(0, "shimai verify --wait data");
     let view = show();
     let total = |key: &str| items(&view["copies"]).map(|copy| copy["checksums"][key].as_u64().unwrap()).sum::<u64>();
+    let timeline = cluster.sh(0, "shimai timeline -1");
+    assert!(!timeline.contains("cannot be healed"), "{timeline}");
     // Some damaged blocks were overwritten before anything read them.
     assert!(total("healed-blocks") > 500 && total("bad-blocks") == 0, "{view}");
 }

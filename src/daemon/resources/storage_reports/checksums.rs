@@ -21,19 +21,20 @@ pub(super) struct ChecksumTracker {
     healed_at_scrub: u64,
 }
 
-/// The value of a counter that was reported last, and when.
+/// The latest value of a counter, and the value that was reported last with its time.
 #[derive(Debug, Default)]
 struct Counter {
+    latest: u64,
     reported: u64,
     at: u64,
 }
 
 impl Counter {
     fn is_due(&mut self, count: u64, now: u64) -> bool {
-        self.reported = self.reported.min(count);
-        let is_due = count > self.reported && (count / 10 >= self.reported || now.abs_diff(self.at) >= QUIET_SECONDS);
+        let has_risen = count > std::mem::replace(&mut self.latest, count);
+        let is_due = has_risen && (count / 10 >= self.reported || now.abs_diff(self.at) >= QUIET_SECONDS);
         if is_due {
-            *self = Self { reported: count, at: now };
+            (self.reported, self.at) = (count, now);
         }
         is_due
     }
@@ -76,10 +77,16 @@ mod tests {
             count += tracker.observe(Some(&status), Timestamp(5)).len();
         }
         assert_eq!((count, tracker.findings().unwrap().1), (4, 1001));
-        status.scrubbed_at_s = Some(700);
+        (status.healed_blocks, status.scrubbed_at_s) = (1002, Some(700));
         let kinds = tracker.observe(Some(&status), Timestamp(700)).into_iter().map(|(kind, _)| kind);
         assert!(kinds.eq([StorageKind::BlocksHealed, StorageKind::ScrubFinished]));
         assert_eq!(tracker.findings().unwrap().1, 0);
+    }
+
+    #[test]
+    fn counter_that_rises_and_falls_is_reported_once_in_a_quiet_period() {
+        let mut counter = Counter::default();
+        assert!((0..1000).filter(|now| counter.is_due(now % 2, *now)).eq([1, 601]));
     }
 
     #[test]
