@@ -141,6 +141,7 @@ fn adopted_disks_get_checksums_when_the_operator_has_extended_them() {
     let writer = lab.writer(1);
     lab.run(0, "volume adopt data");
     let output = lab.run(0, "volume set data checksums=on");
+    assert!(lab.run(0, "why data").contains("the disk has no table"));
     let needed = output.split("extend it to ").nth(1).and_then(|rest| rest.split(' ').next()?.parse::<u64>().ok());
     let show = || serde_json::from_str::<Value>(&lab.run(0, "volume show data --json")).unwrap();
     for copy in items(&show()["copies"]) {

@@ -48,6 +48,10 @@ impl Checksums {
         Self { specs, ..Self::default() }
     }
 
+    pub(super) fn is_enabled(&self, volume: usize) -> bool {
+        self.specs.get(volume).is_some_and(|spec| spec.is_enabled)
+    }
+
     pub(super) fn own_disk(&self, volume: usize) -> Option<PathBuf> {
         self.specs.get(volume).filter(|spec| spec.is_enabled)?.disk.clone()
     }

@@ -14,6 +14,7 @@ use crate::io::random::random_u64;
 use crate::io::store_identity::StoreIdentity;
 use crate::metadata::label::{Label, Owner, StoreId};
 use crate::metadata::probe::HEAD_BYTES;
+use crate::model::state::DiskState;
 use crate::replica::store::{ExpectedOwner, OpenedStore, StoreEvent};
 use crate::replica::why::Explanation;
 
@@ -136,6 +137,15 @@ impl ResourceLoop {
                 let rule = "a volume is as large as the smaller disk and the `size` option allow; enlarge these and run \
                             resize before you use the contents";
                 notes.push(warning(explain(fact, rule)));
+            }
+            let is_attached = self.resource.volume_facts(index).disk > DiskState::Negotiating;
+            if is_attached && self.checksums.is_enabled(index) && self.resource.checksum_status(index).is_none() {
+                let rule = "the table needs room that the option size leaves behind the data, or a checksum-disk, which \
+                            applies from the next attach; the daemon's log has the size";
+                notes.push(warning(explain(
+                    "checksums are on, but the disk has no table, so no read is checked".into(),
+                    rule,
+                )));
             }
             let skips_flushes = !settings.disk_flushes || !settings.md_flushes;
             for file in std::iter::once(&opened.data).chain(&opened.metadata) {

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::VolumeError;
 use super::reconciler::VolumeTask;
 use super::steps::{self, Unfinished};
-use crate::cluster::catalog::Source;
+use crate::cluster::catalog::{CHECKSUM_DISK_OPTION, Source};
 use crate::cluster::state::ClusterState;
 use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::{Contents, PoolError, PoolStorage};
@@ -69,6 +69,10 @@ pub(super) async fn make_room(task: &VolumeTask, state: &Arc<ClusterState>) -> R
     let is_attached = found.status.volumes.iter().any(|it| it.disk > DiskState::Failed);
     if !is_attached || !found.checksums.is_empty() || !volume.may_run_on(task.node.name()) {
         return Ok(());
+    }
+    if let Some(path) = volume.options.get(CHECKSUM_DISK_OPTION).filter(|_| copy.disk.pool.is_none()) {
+        let (path, name, node) = (path.clone(), task.name.clone(), task.node.name().to_owned());
+        return Err(VolumeError::ChecksumDiskUnused { path, name, node }.into());
     }
     steps::require_responsive_pool(&task.node, state, &copy.disk).await.map_err(PoolError::from)?;
     let extended = steps::extend(task, state, copy.disk.clone(), volume.size).await;

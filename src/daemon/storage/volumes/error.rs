@@ -64,6 +64,10 @@ pub(super) enum VolumeError {
     Adopted { path: String },
     #[error("{path} has {bytes} bytes, and shimai does not extend an adopted disk; extend it to {needed} bytes first")]
     AdoptedTooSmall { path: String, bytes: u64, needed: u64 },
+    #[error(
+        "the checksum-disk {path} is opened only at a start, which fails without it; check that it is blank and large enough, and run `shimai resource restart {name} {node}`"
+    )]
+    ChecksumDiskUnused { path: String, name: String, node: String },
     #[error("cannot make room for the checksums: {error}")]
     NoRoomForChecksums {
         #[source]
