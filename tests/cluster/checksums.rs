@@ -1,5 +1,6 @@
 //! Block checksums of catalog volumes, on disks that are damaged without the daemons' knowledge.
 
+use crate::doc_cluster::{commands, section};
 use crate::harness::disks::{read_at, write_at};
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
@@ -9,7 +10,9 @@ use serde_json::Value;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-pub(crate) const BLOCK: u64 = 4096;
+pub(crate) const GUIDE: &str = include_str!("../../docs/guide/checksums.md");
+
+const BLOCK: u64 = 4096;
 
 /// Creates the volume `data` on alpha and bravo, and fills its first MiB with 7. Returns the Primary and the disks by side.
 pub(crate) fn create(lab: &VolumeLab, options: &str) -> (usize, Vec<PathBuf>) {
@@ -123,7 +126,9 @@ fn checksums_are_turned_on_under_load_with_a_node_down_and_off_again(rules: Rule
     wait_for_view(&lab, "bad-blocks", Value::Null);
     let mut client = lab.open(lab.primary("data"), "data");
     client.write(600 * BLOCK, &[8; 4096]).unwrap();
-    lab.ok(2, "volume set data checksums=on");
+    for line in commands(section(GUIDE, "Turn checksums on")) {
+        lab.ok(2, line.trim_start_matches("shimai "));
+    }
     assert!(client.read(600 * BLOCK, 8192).unwrap() == [[8; 4096], [7; 4096]].concat());
     ledger.check("the volume", |block| client.read(block * BLOCK, 4096).unwrap().to_vec());
     lab.assert_copies_equal("data");

@@ -69,6 +69,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/attachments.md", 1),
     ("docs/guide/automation.md", 1),
     ("docs/guide/backup.md", 4),
+    ("docs/guide/checksums.md", 3),
     ("docs/guide/clients.md", 7),
     ("docs/guide/cluster.md", 11),
     ("docs/guide/copies.md", 6),

@@ -6,6 +6,7 @@
 use super::image::Image;
 use super::machine::{Hardware, Machine, Place};
 use super::{PREFIX, repo_path};
+use crate::doc_cluster::{after_first_block, commands, section};
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
 use crate::harness::tools::run;
@@ -177,6 +178,10 @@ fn damaged_block_is_healed_in_a_thin_snapshot_and_between_two_layers_of_luks() {
     let modules = ["dm-thin-pool", "dm-snapshot", "dm-crypt", "ecb", "xts", "algif_skcipher"];
     let image = Image::with_modules(&modules).with_program("lvm").with_program("cryptsetup");
     let guest = Guest::boot_image(FAST_COUNTED_TIME, &image, "thin".into());
+    let below = section(crate::checksums::GUIDE, "Encryption at rest");
+    for (file, text) in [("/below", below), ("/above", after_first_block(below))] {
+        guest.machine.put(file, commands(text).join("\n").replace("/dev/sdb", "/dev/vda").as_bytes());
+    }
     ["damaged_snapshot", "encrypted"].iter().for_each(|step| guest.step(step));
 }
 
