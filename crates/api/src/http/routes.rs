@@ -63,7 +63,7 @@ fn volumes() -> Vec<Route> {
         change("POST", "/v1/volumes", A::CreateVolume)
             .required(&["name"])
             .optional(&["size", "source", "pool", "nodes", "copies", "multi-copy", "vip", "options", "labels"])
-            .local(&["mount", "fs"])
+            .local(&["mount", "fs", "awaits-restore"])
             .options(&["if-not-exists", "snapshot-id"]),
         change("PATCH", "/v1/volumes/{volume}", A::SetVolume)
             .optional(&["options", "labels", "vip"])

@@ -148,6 +148,10 @@ pub(super) fn choose_nodes(
     }
     while nodes.len() < copies {
         let best = candidates.best(&nodes);
+        if best.is_none() && request.restoring_node.is_some() {
+            let fewer = format!("volume create {name} --from-backup LOCATION --copies {}", nodes.len());
+            return Err(too_few_nodes(name, copies, nodes.len(), &candidates.objections).next(fewer));
+        }
         nodes.push(best.ok_or_else(|| too_few_nodes(name, copies, nodes.len(), &candidates.objections))?);
     }
     let offline: Vec<&str> = nodes.iter().map(String::as_str).filter(|node| !is_online(edit.state, node)).collect();
