@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use super::directory::BackupDirectory;
 use super::encryption::check_recipients;
 use super::image::NewImage;
-use super::inventory::{Inventory, ListedBackup, any_header};
+use super::inventory::{Inventory, ListedBackup, any_header, newer_than_last_snapshot};
 use super::origin::Origin;
 use super::pipeline::Pipeline;
 use super::qcow2::ImageLabel;
@@ -47,8 +47,10 @@ pub(super) fn take(daemon: &Daemon, job: &Job, open: &OpenCheckpoint, report: &d
             report(Output::Summary(format!("{}: skipping the backup on this node: {why}", status.name)));
             return Ok(());
         }
-        Some(why) => report(Output::Note(format!("{}: {why}", status.name))),
-        None => {}
+        Some(why) if matches!(&status.peers[..], [peer] if !peer.is_connected()) => {
+            report(Output::Note(format!("{}: {why}", status.name)))
+        }
+        _ => {}
     }
     let (name, is_current) = (&status.name, status.volumes.iter().all(|volume| volume.disk == DiskState::UpToDate));
     let mut identity = fetch_identity(daemon, name)?;
@@ -271,6 +273,12 @@ impl Run<'_> {
     fn delete_old_backups(&self, retention: &mut Retention<'_>, checkpoint: CheckpointId) -> Result<bool> {
         let (name, inventory) = (&self.status.name, Inventory::read(&self.backup_dir)?);
         let own = inventory.owned_by(&self.identity, &[checkpoint]);
+        if let Some(newer) = newer_than_last_snapshot(&self.backup_dir, &own).map(directory_name) {
+            (self.report)(Output::Summary(format!(
+                "{name}: --keep deletes nothing, because {newer} has newer data than this snapshot"
+            )));
+            return Ok(true);
+        }
         let deleted =
             retention.delete_old_backups(&own).context("the backup is complete, but old ones were not deleted")?;
         if deleted > 0 {

@@ -15,8 +15,11 @@ use super::header::Header;
 use super::origin::Origin;
 use super::qcow2::ImageLabel;
 use crate::control::identity::DataIdentity;
+use crate::io::clock;
 use crate::io::date::date;
 use crate::model::ids::CheckpointId;
+
+const CLOCK_SKEW_SECONDS: u64 = 600;
 
 /// A backup whose header can be read.
 #[derive(Clone, Debug)]
@@ -69,16 +72,31 @@ impl Inventory {
     }
 }
 
-/// Fails if "the latest backup" is ambiguous, because the directory has backups of two volumes or two clusters.
+/// Fails if "the latest backup" is ambiguous, because the directory has backups of two volumes or two clusters, or ends
+/// with that of an old snapshot.
 pub(super) fn check_latest_is_unambiguous(backup_dir: &BackupDirectory) -> Result<()> {
     let all = Inventory::read(backup_dir)?.readable;
     let Some(latest) = all.last() else { return Ok(()) };
+    if let Some(newer) = newer_than_last_snapshot(backup_dir, &all) {
+        let [last, newer] = [latest.number, newer].map(|number| backup_dir.backup_dir(number));
+        bail!(
+            "the last backup {last} is of a snapshot, and {newer} has newer data; give the path of the one to restore"
+        );
+    }
     let Some(other) = all.iter().rfind(|it| it.origin.contradicts(&latest.origin)) else { return Ok(()) };
     let [(one, one_date), (other, other_date)] =
         [other, latest].map(|it| (backup_dir.backup_dir(it.number), date(CheckpointId(it.label.checkpoint).made())));
     bail!(
         "{one} of {one_date} and {other} of {other_date} are the latest backups of two different volumes with the same name; give the path of the one to restore"
     )
+}
+
+/// If the last of `backups` was taken from a snapshot, the number of one with newer data. A date in the future does not count.
+pub(super) fn newer_than_last_snapshot(backup_dir: &BackupDirectory, backups: &[ListedBackup]) -> Option<u32> {
+    let (last, made) = (backups.last()?, |it: &ListedBackup| CheckpointId(it.label.checkpoint).made());
+    any_header(backup_dir, last.number)?.description?.snapshot?;
+    let later = made(last) + 1..clock::time_of_day().as_secs() + CLOCK_SKEW_SECONDS;
+    backups.iter().rfind(|it| later.contains(&made(it))).map(|it| it.number)
 }
 
 pub(super) fn any_header(backup_dir: &BackupDirectory, number: u32) -> Option<Header> {

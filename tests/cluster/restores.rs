@@ -7,7 +7,8 @@ use crate::harness::configuration::RESOURCE;
 use crate::harness::nbd::Nbd;
 use crate::harness::node::SHIMAI;
 use crate::harness::tools::{output, run, tool};
-use crate::harness::{Cluster, Node, Options};
+use crate::harness::wait::until;
+use crate::harness::{Cluster, LONG, Node, Options};
 use crate::volume_file_systems::Machines;
 use crate::volume_lab::{Rules, VolumeLab, under_both_rules};
 
@@ -89,6 +90,25 @@ fn older_backup_than_the_cluster_knows_must_be_named() {
     }
     lab.ok(primary, &format!("restore --yes data {location}/data/000001"));
     io(&lab, "data", "read -P 1 0 32M");
+}
+
+#[test]
+fn backup_of_an_old_snapshot_does_not_take_the_place_of_newer_ones() {
+    let lab = VolumeLab::new();
+    let (location, primary) = (prepare(&lab, "--copies 2"), lab.primary("data"));
+    lab.ok(primary, "snapshot create data twos");
+    let now = || shimai::io::clock::time_of_day().as_secs();
+    let taken = now();
+    until("the next second has begun", LONG, || (now() > taken).then_some(()).ok_or("not yet"));
+    lab.fill("data", 3);
+    lab.ok(primary, &format!("backup data {location}"));
+    assert!(lab.ok(primary, &format!("backup data@twos {location} --keep 1")).contains("deletes nothing"));
+    let restore = format!("restore --yes --no-snapshot data {location}/data");
+    assert!(lab.refused(primary, &restore).contains("000002 has newer data"));
+    for (number, byte) in [(3, 2), (2, 3)] {
+        lab.ok(primary, &format!("{restore}/{number:06}"));
+        assert_eq!(lab.size_and_fill("data").1, byte);
+    }
 }
 
 #[test]
