@@ -6,16 +6,22 @@ use crate::model::zeroes::is_zero;
 /// The checksum of a block of zeroes.
 pub const ZERO_CRC: u32 = 0x98F9_4189;
 
-/// The checksum of one block. A short block is padded with zeroes.
+/// The checksum of one block: the CRC-32C of its last 4 bytes and then the others. A short block is padded with zeroes.
+///
+/// In plain order, all versions of a block that ends with its own CRC-32C, such as an ext4 extent block, would have the
+/// same checksum.
 #[must_use]
-#[inline]
 pub fn block_crc(block: &[u8]) -> u32 {
-    static ZEROES: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
     if is_zero(block) {
         return ZERO_CRC;
     }
-    let crc = crc32c::crc32c(block);
-    if block.len() < ZEROES.len() { crc32c::crc32c_append(crc, &ZEROES[block.len()..]) } else { crc }
+    if block.len() < BLOCK_BYTES as usize {
+        let mut padded = block.to_vec();
+        padded.resize(BLOCK_BYTES as usize, 0);
+        return block_crc(&padded);
+    }
+    let (others, last) = block.split_at(block.len() - 4);
+    crc32c::crc32c_append(crc32c::crc32c(last), others)
 }
 
 /// The table's entry for one block.

@@ -38,6 +38,17 @@ fn an_anchor_with_any_flipped_bit_is_ignored() {
 }
 
 #[test]
+fn versions_of_a_block_that_ends_with_its_own_crc_differ() {
+    let version = |byte: u8| {
+        let (data, crc) = ([byte; 4092], crc32c::crc32c(&[byte; 4092]).to_le_bytes());
+        let checksum = block_crc(&[&data[..], &crc].concat());
+        assert_eq!(checksum, crc32c::crc32c(&[&crc[..], &data].concat()), "the stored format");
+        checksum
+    };
+    assert_ne!(version(1), version(2));
+}
+
+#[test]
 fn a_short_block_is_padded_with_zeroes() {
     assert_eq!([crc32c::crc32c(&[0; 4096]), block_crc(&[0; 512])], [ZERO_CRC; 2]);
     assert_eq!(block_crc(&[1; 2048]), block_crc([[1; 2048], [0; 2048]].as_flattened()));
