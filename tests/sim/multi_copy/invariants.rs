@@ -129,6 +129,9 @@ impl Simulation {
         if !self.log.members.contains(&source) || self.hosts[source].excuses.swapped_after.is_some() {
             return self.fail("R1", format_args!("{} serves from a copy outside the in-sync set", NAMES[host]));
         }
+        if self.profile.checksums.is_some() && self.hosts[source].starts > 1 && self.faults.injected > 1 {
+            self.allow_rollback_to_hints();
+        }
         let Some((lost_up_to, _)) = self.hosts[source].excuses.lost_cache else { return };
         let mut has_lost_writes = false;
         for (cells, stamps) in self.ledger.cells.iter_mut().zip(&self.hosts[source].storage.stamps) {
@@ -137,9 +140,6 @@ impl Simulation {
                     (known.answered, has_lost_writes) = (known.flushed, true);
                 }
             }
-        }
-        if self.profile.checksums.is_some() {
-            self.allow_rollback_to_hints(lost_up_to);
         }
         if has_lost_writes {
             self.count("promotions that lose unflushed writes");
@@ -152,10 +152,11 @@ impl Simulation {
         }
     }
 
-    /// Gives up the unflushed writes that have survived the source's power loss, but not that of another member. If the stored
+    /// Gives up the unflushed writes that have survived the source's crash, but not another member's power loss. If the stored
     /// checksum matches that member, the source cannot tell them from rot, and takes the older data.
-    fn allow_rollback_to_hints(&mut self, lost_up_to: Stamp) {
+    fn allow_rollback_to_hints(&mut self) {
         for member in &self.log.members {
+            let Some((lost_up_to, _)) = self.hosts[*member].excuses.lost_cache else { continue };
             let stamps = self.hosts[*member].storage.stamps.iter().flatten();
             for (known, found) in self.ledger.cells.iter_mut().flatten().zip(stamps) {
                 if known.answered <= lost_up_to && known.latest_for(*found) < known.answered {
