@@ -20,7 +20,7 @@ export function totals({ nodes, volumes }, pools) {
   ];
   return h('div', { class: 'totals' },
     total('Total nodes', `${nodes.length}`, '', byState(nodes)),
-    total('Total capacity', capacity ? size(capacity) : '–', 'on reachable nodes', capacity ? space : [], feedState(pools)),
+    total('Total capacity', capacity ? size(capacity) : '–', 'reachable', capacity ? space : [], feedState(pools)),
     total('Total volumes', `${volumes.length}`, size(sum(volumes.map(volume => volume.size ?? 0))), byState(volumes)));
 }
 
