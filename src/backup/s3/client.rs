@@ -6,7 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use base64::Engine as _;
 use bytes::Bytes;
@@ -125,6 +125,26 @@ impl Client {
             Some(error) => Err(error.clone()),
             None => self.retry(&attempt),
         }
+    }
+
+    /// Sends CreateMultipartUpload. The action of `rusty_s3` has the query `uploads=1`, which not every server accepts.
+    pub(super) fn create_upload(&self, key: &str) -> Result<Reply, S3Error> {
+        let Settings { bucket, credentials, .. } = &self.settings;
+        self.retry(&|| {
+            let url = rusty_s3::signing::sign(
+                &(UNIX_EPOCH + clock::time_of_day()).try_into().expect("the year has four digits"),
+                Method::Post,
+                bucket.object_url(key),
+                credentials.key(),
+                credentials.secret(),
+                credentials.token(),
+                bucket.region(),
+                SIGNATURE_LIFETIME.as_secs(),
+                std::iter::once(("uploads", "")),
+                std::iter::empty(),
+            );
+            self.attempt(Method::Post, &url, &[], Bytes::new())
+        })
     }
 
     fn retry(&self, attempt: &dyn Fn() -> Result<Reply, S3Error>) -> Result<Reply, S3Error> {

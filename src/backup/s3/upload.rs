@@ -40,8 +40,7 @@ pub(super) struct Upload {
 
 impl Upload {
     pub(super) fn start(client: Arc<Client>, key: String, bytes_max: u64) -> Result<Self, S3Error> {
-        let (bucket, credentials) = client.access();
-        let reply = client.send(bucket.create_multipart_upload(credentials, &key), None, Bytes::new())?;
+        let reply = client.create_upload(&key)?;
         let created = CreateMultipartUpload::parse_response(reply.text()).map_err(|_| S3Error::InvalidReply)?;
         Ok(Self {
             client,
