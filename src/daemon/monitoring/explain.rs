@@ -1,10 +1,12 @@
 //! Explains what is wrong with a running resource, for `why`.
 
 use super::node::Node;
+use crate::cluster::report::health::of_restores;
 use crate::control::status::ResourceStatus;
 use crate::daemon::host::volume_files;
 use crate::daemon::monitoring::cluster_advice;
 use crate::daemon::resources::running::RunningResource;
+use crate::daemon::storage::restores::marker;
 use crate::model::copies::CopySet;
 use crate::replica::why;
 use crate::replica::why::Explanation;
@@ -23,6 +25,10 @@ pub(in crate::daemon) async fn explain(
         warnings.map(|Warning { fact, rule, command, .. }| Explanation { fact, rule, command }).collect();
     found.extend(configuration_mismatch(node, running));
     found.extend(why::explain_with_causes(status, &causes, of_copies.as_ref()));
+    // Clients are refused or get wrong data, so no other explanation may hide this one.
+    let recorded = node.try_manager().map(|manager| of_restores(&manager.consensus().latest())).unwrap_or_default();
+    let restores = recorded.into_iter().filter(|it| it.subject == name).chain(marker::warning(node, name));
+    found.extend(restores.map(|it| Explanation { fact: it.fact, rule: it.rule, command: Some(it.command) }));
     if found.is_empty() && of_copies.is_some() {
         // A copy does not know the state of the others, or what a verify has found.
         let of_cluster = cluster_advice::warnings(node, Some(name)).await.into_iter().map(|(_, warning)| warning);
