@@ -38,7 +38,8 @@ impl S3Server {
             fs::write(dir.join(name), text).unwrap();
         }
         let mut command = inside(&node.namespace, "/usr/bin/python3");
-        command.arg(root.join("tests/tools/s3/server.py")).arg(kind).arg(&dir).env_clear().env("HOME", &dir);
+        // `-S` leaves out the Python packages of the system.
+        command.arg("-S").arg(root.join("tests/tools/s3/server.py")).arg(kind).arg(&dir).env_clear().env("HOME", &dir);
         command.env("PYTHONPATH", root.join("target/s3/python")).env("AWS_EC2_METADATA_DISABLED", "true");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(dir.join("log")).unwrap());
         let mut server = Self { child: command.spawn().unwrap(), dir };

@@ -150,3 +150,14 @@ pub(crate) fn site_with_undo_file() -> Site {
     fs::write(path, bytes).unwrap();
     site
 }
+
+#[test]
+fn stored_plain_and_encrypted_backups_are_described_and_intact() {
+    let site = Site::with_fixture("described-backups");
+    for (location, is_encrypted) in [("plain", false), ("enc", true)] {
+        let listed = site.json("alpha", &format!("backups {location} --json"));
+        assert_eq!(listed[0]["is-encrypted"], is_encrypted);
+        assert_eq!(listed[0]["description"]["options"]["ping-int"], "7");
+        site.run("alpha", &format!("restore --dry-run data {location} --identity test-identity"));
+    }
+}
