@@ -2,6 +2,7 @@
 
 use crate::checksums::{assert_only_unreadable, create, damage, wait_until_healed};
 use crate::harness::disks::read_at;
+use crate::pools::FileSystem;
 use crate::snapshot_transfers::parts_in;
 use crate::volume_lab::{Rules, VolumeLab, under_both_rules};
 use std::path::{Path, PathBuf};
@@ -82,4 +83,20 @@ fn scrub_reports_a_damaged_snapshot_over_a_restart_and_heals_it_when_a_node_retu
     lab.start(1, None);
     wait_until_healed(&part(&lab, 0), 9);
     lab.ok(2, "wait");
+}
+
+#[test]
+fn copies_heal_each_other_after_a_rollback_by_reflink() {
+    let file_system = FileSystem::mount("mkfs.xfs", 320 << 20);
+    let (lab, directory) = (VolumeLab::new(), file_system.path().join("pool"));
+    lab.ok(0, &format!("pool create files --dir {}", directory.display()));
+    create(&lab, "--size 4M --pool files");
+    lab.ok(2, "snapshot create data one");
+    parts_in(&lab, &directory).iter().zip([3, 5]).for_each(|(part, block)| damage(part, block));
+    lab.ok(2, "snapshot rollback data one --yes");
+    lab.wait_until_idle();
+    assert_eq!(lab.size_and_fill("data").1, 7);
+    lab.ok(2, "verify --wait data");
+    lab.copies("data").iter().for_each(|disk| assert_intact(disk));
+    lab.wait_for_output(2, "timeline -1", "damaged blocks of data/0 healed");
 }
