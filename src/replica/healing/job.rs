@@ -105,7 +105,8 @@ pub(super) struct Job {
 impl Job {
     pub(super) fn begin(cx: &mut Context<'_>, id: u64, task: Task, blocks: Range<u64>) -> Self {
         let (range, mut lock) = (cx.sectors_of(&blocks), FixLock::default());
-        let may_delegate = !cx.facts.is_primary && task.subject() == Subject::Checked(Place::Local);
+        let may_delegate =
+            !cx.facts.is_primary && !cx.facts.is_only_copy() && task.subject() == Subject::Checked(Place::Local);
         let primary = cx.facts.partners().find(|it| may_delegate && it.is_primary && it.has_healing);
         let stage = match (range, primary) {
             (None, _) => Stage::Ended,

@@ -56,7 +56,8 @@ fn relation_of_pair(local: &Volume, remote: &Peer, volume: VolumeIndex, view: Vi
     // Only an UpToDate disk serves plain reads, and older protocols limit their size.
     let serves_plain_reads = view.pdsk == UpToDate && remote.version() >= 100;
     (view.conn >= C::Connected).then(|| Relation {
-        is_readable: serves_plain_reads || view.pdsk >= Inconsistent && remote.has_feature(Features::HEALING),
+        is_readable: serves_plain_reads
+            || view.pdsk >= Inconsistent && remote.has_feature(Features::HEALING) && remote.has_extension(),
         is_distant: view.conn == C::Ahead,
         is_resyncing: is_resyncing(view),
         equality: if is_merged { Equality::Unmarked(remote.settings.node_id) } else { Equality::Unknown },
