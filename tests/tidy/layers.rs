@@ -61,7 +61,6 @@ const LAYERS: &[(&str, &[&str])] = &[
             "released",
             "model::state",
             "model::generation_id",
-            "model::ids",
             "model::text",
             "io",
             "metadata",

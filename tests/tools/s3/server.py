@@ -87,6 +87,7 @@ def start_moto() -> None:
 
 
 def start_seaweedfs() -> subprocess.Popen[bytes]:
+    os.environ["WEED_MASTER_VOLUME_GROWTH_COPY_1"] = "1"
     identity = {"name": "tests", "credentials": [{"accessKey": KEY, "secretKey": SECRET}], "actions": ["Admin"]}
     (DIRECTORY / "users.json").write_text(json.dumps({"identities": [identity]}))
     weed = Path(__file__).resolve().parents[3] / "target/s3/seaweedfs/bin/weed"
@@ -112,6 +113,8 @@ def create_bucket() -> None:
     while True:
         try:
             s3.create_bucket(Bucket=BUCKET)
+            return
+        except s3.exceptions.BucketAlreadyExists:
             return
         except (botocore.exceptions.BotoCoreError, botocore.exceptions.ClientError):
             if time.monotonic() > deadline:
