@@ -242,7 +242,8 @@ impl Syncer<'_> {
     fn send_damaged(&mut self, context: &mut Context<'_>, key: SourceReadKey, payload: Bytes) {
         let read = &mut self.shared.source_reads[key];
         let (range, block_id, bad) = (read.range, read.block_id, std::mem::take(&mut read.bad));
-        if context.sender.link.as_ref().is_some_and(|link| link.has_feature(Features::HEALING)) {
+        if context.sender.link.as_ref().is_some_and(|link| link.has_feature(Features::HEALING) && link.has_extension())
+        {
             read.wanted = Wanted::Data;
             context.sender.send_extension(context.out, &Extension::Healing(HealingMessage::BadBlocks(bad)));
             return self.send_reply(context, key, payload);
