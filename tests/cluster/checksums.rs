@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) const GUIDE: &str = include_str!("../../docs/guide/checksums.md");
 
-const BLOCK: u64 = 4096;
+pub(crate) const BLOCK: u64 = 4096;
 
 /// Creates the volume `data` on alpha and bravo, and fills its first MiB with 7. Returns the Primary and the disks by side.
 pub(crate) fn create(lab: &VolumeLab, options: &str) -> (usize, Vec<PathBuf>) {
