@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use shimai::checksums::ChecksumOptions;
+use shimai::checksums::{ChecksumOptions, Geometry};
 use shimai::metadata::flags::DeviceFlags;
 use shimai::model::copies::{CopyHost, GrantView};
 use shimai::model::generation_id::GenerationId;
@@ -168,6 +168,8 @@ impl Trio {
             12 => self.hosts[node].call(|resource, now, actions| {
                 let mut options = ChecksumOptions::default();
                 options.is_enabled = true;
+                // The disks are too small for a table of the default shape.
+                options.geometry = Geometry::new(4, 1).expect("the geometry is valid");
                 resource.offer_healing();
                 resource.set_checksum_options(now, 0, options, actions);
             }),
