@@ -142,7 +142,8 @@ impl Table {
             Some(Purpose::WritePages(pages)) => self.on_pages_written(pages),
             Some(Purpose::WriteMapPage) => self.regions.on_page_written(),
             Some(Purpose::AuditRegion(region)) => {
-                if self.audits.end_read(region) {
+                let is_current = self.audits.end_read(region);
+                if is_current {
                     self.on_region_read(region, &bytes);
                     self.copy_region(region, bytes);
                 }

@@ -61,7 +61,7 @@ impl PartReader {
                 Err(error) => failure = error,
             }
             self.parts.rotate_left(1);
-            std::thread::sleep(READ_RETRY_DELAY);
+            crate::io::clock::pause(READ_RETRY_DELAY);
         }
         Err(failure)
     }
