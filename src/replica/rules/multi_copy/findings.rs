@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::LazyLock;
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -15,15 +14,22 @@ use crate::replica::node_set::NodeSet;
 /// The part of a block's SHA-256 that is compared.
 pub(super) const DIGEST_BYTES: usize = 16;
 
+/// Most blocks of a sparse volume have this digest.
+const DIGEST_OF_ZEROES: [u8; DIGEST_BYTES] = 0xad7f_acb2_586f_c6e9_66c0_04d7_d1d1_6b02_u128.to_be_bytes();
+
 /// The most runs that are kept, which take about 2 MiB. A copy with more differences needs a full resync.
 const RUNS_MAX: usize = 65536;
 
 /// The digests of the blocks of `data`, one after the other.
 pub(super) fn digests_of(data: &[u8]) -> Bytes {
     static ZEROES: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
-    static OF_ZEROES: LazyLock<[u8; 32]> = LazyLock::new(|| Sha256::digest(ZEROES).into());
-    let digest = |block: &[u8]| if *block == ZEROES { *OF_ZEROES } else { Sha256::digest(block).into() };
-    data.chunks(BLOCK_BYTES as usize).flat_map(|block| digest(block).into_iter().take(DIGEST_BYTES)).collect()
+    let digest = |block: &[u8]| if *block == ZEROES { DIGEST_OF_ZEROES } else { digest_of(block) };
+    data.chunks(BLOCK_BYTES as usize).flat_map(digest).collect()
+}
+
+fn digest_of(block: &[u8]) -> [u8; DIGEST_BYTES] {
+    let whole: [u8; 32] = Sha256::digest(block).into();
+    std::array::from_fn(|index| whole[index])
 }
 
 /// Adjacent blocks with the same result of the vote.
@@ -114,6 +120,12 @@ mod tests {
         let mut findings = Findings::default();
         findings.add(10..10 + contents[0].len() as u64, &all);
         findings
+    }
+
+    #[test]
+    fn block_of_zeroes_has_its_computed_digest() {
+        let zeroes = [0; BLOCK_BYTES as usize];
+        assert_eq!(digests_of(&zeroes)[..], digest_of(&zeroes));
     }
 
     #[test]
