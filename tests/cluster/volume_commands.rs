@@ -57,6 +57,14 @@ fn bad_input_is_refused_with_the_cause_and_leaves_nothing(rules: Rules) {
 }
 
 #[test]
+fn why_names_the_lost_quorum_of_a_volume_without_other_problems() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 8M --copies 1 --nodes alpha");
+    (1..3).for_each(|side| lab.kill(side));
+    lab.wait_for_output(0, "why data", "data: this node has no quorum");
+}
+
+#[test]
 fn concurrent_creates_get_distinct_ports_and_one_name_is_created_once() {
     let lab = VolumeLab::new();
     let create =

@@ -21,8 +21,18 @@ pub(in crate::daemon) async fn run_blocking<T: Send + 'static>(
 /// The cluster's warnings about one resource, or about everything.
 pub(in crate::daemon) async fn warnings(node: &Node, resource: Option<&str>) -> Vec<(String, Explanation)> {
     let found = match node.try_manager() {
-        // `storage_status::explain` covers the pools.
-        Some(manager) => health::with_pools(&manager, async { Vec::new() }, resource).await.warnings,
+        Some(manager) => {
+            // `storage_status::explain` covers the pools.
+            let mut health = health::with_pools(&manager, async { Vec::new() }, resource).await;
+            // The first warning then names the cause, which concerns every managed resource.
+            if health.status == "NO QUORUM"
+                && let Some(name) = resource.filter(|name| manager.has_grants(name).is_some())
+                && let Some(cause) = health.warnings.first_mut()
+            {
+                name.clone_into(&mut cause.subject);
+            }
+            health.warnings
+        }
         None => health::local_warnings(node, false).await,
     };
     let matching = found.into_iter().filter(|finding| resource.is_none_or(|name| name == finding.subject));
