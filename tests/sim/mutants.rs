@@ -317,6 +317,7 @@ fn every_mutant_is_found() {
         missed(METADATA_MUTANTS, damaged_metadata::run),
         missed(&checksums::cases(), run),
         missed(&checksums::cases(), multi_copy::runner::run),
+        missed(checksums::PAIR_CASES, run),
         missed(CLUSTER_MUTANTS, cluster::runner::run),
         missed(multi_copy::mutants::MUTANTS, multi_copy::runner::run),
     ]
@@ -343,6 +344,7 @@ fn search_for_one_mutant() {
     search_seeds(METADATA_MUTANTS, damaged_metadata::run);
     search_seeds(&checksums::cases(), run);
     search_seeds(&checksums::cases(), multi_copy::runner::run);
+    search_seeds(checksums::PAIR_CASES, run);
     search_seeds(CLUSTER_MUTANTS, cluster::runner::run);
     search_seeds(multi_copy::mutants::MUTANTS, multi_copy::runner::run);
 }
