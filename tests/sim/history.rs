@@ -51,6 +51,11 @@ impl History {
         self.reverted.insert((sector, write_of(seen)));
     }
 
+    /// True if a lost cache has brought this value back on some copy.
+    pub(crate) fn was_reverted_to(&self, sector: u64, seen: SectorValue) -> bool {
+        self.reverted.contains(&(sector, write_of(seen)))
+    }
+
     /// Checks all reads. Returns the number of sector reads checked, or a description of the contradiction.
     fn judge(&mut self, oracle: &Oracle, volume: usize) -> Result<u64, String> {
         self.reads.sort_unstable_by_key(|read| read.sector);

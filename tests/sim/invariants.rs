@@ -428,6 +428,7 @@ impl Simulation {
             self.fail("D7", format!("{} writes data past the end of the device: {operation:?}", name(node)));
         }
         self.check_write_order(node, volume, operation);
+        self.allow_rollback_to_hint(node, volume, operation);
         let Some(facts) = self.facts(node, volume) else { return };
         // A node that is Behind still receives the writes sent before its source went Ahead.
         let takes_blocks = facts.is_target() && facts.connection != ConnectionState::Behind;

@@ -19,11 +19,14 @@
 //! - That only one node has a bad disk. See `Profile::both_disks_fail`.
 
 use shimai::model::state::{DiskState, Role};
+use shimai::replica::action::DiskOperation;
 use shimai::replica::settings::OnIoError;
 use shimai::wire::framing::Features;
 
 use crate::client::{Expectation, Outstanding};
+use crate::contents::SECTOR;
 use crate::inspect::VolumeState;
+use crate::oracle::decode_sector;
 use crate::profile::Fault;
 use crate::simulation::Simulation;
 
@@ -58,6 +61,28 @@ impl Simulation {
     /// With `disk-flushes no` nothing is stable on a volatile cache.
     pub(crate) fn excuse_no_flushes(&self) -> bool {
         !self.profile.flushes()
+    }
+
+    /// Both nodes have crashed, and only the source of the resync has kept an unflushed write. If its stored checksum matches the
+    /// target, it cannot tell that write from rot, and takes the older data. This makes such a healing write legal.
+    pub(crate) fn allow_rollback_to_hint(&mut self, node: usize, volume: usize, operation: &DiskOperation) {
+        let DiskOperation::Write { offset, payload, fua: true, .. } = operation else { return };
+        let is_source = |it: VolumeState| it.disk == DiskState::UpToDate && !it.is_in_sync();
+        if self.profile.checksums.is_none()
+            || self.invariants.attaches[node] < 2
+            || !self.facts(node, volume).is_some_and(is_source)
+        {
+            return;
+        }
+        for (sector, bytes) in (*offset / SECTOR..).zip(payload.chunks(SECTOR as usize)) {
+            let before = decode_sector(sector, self.nodes[node].disks[volume].view.sector(sector));
+            let after = decode_sector(sector, Some(bytes));
+            let was_written_alone = self.oracle.copies[volume][node].exclusive.contains_key(&sector);
+            if before != after && !was_written_alone && self.histories[volume].was_reverted_to(sector, after) {
+                self.oracle.regress(volume, node, sector, [before, after], None);
+                self.allow_in_pending_reads(node, volume, sector..=sector);
+            }
+        }
     }
 
     /// A power loss or a failed flush emptied a disk's cache while this request was running. Only flushed writes must survive that.
