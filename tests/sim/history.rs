@@ -32,6 +32,8 @@ pub(crate) struct History {
     reads: Vec<SectorRead>,
     /// The sectors and old values that a lost cache has brought back.
     reverted: BTreeSet<(u64, Option<u64>)>,
+    /// The unflushed values that they have replaced.
+    lost: BTreeSet<(u64, Option<u64>)>,
     last_reset: Option<u64>,
 }
 
@@ -47,13 +49,18 @@ impl History {
         }
     }
 
-    pub(crate) fn record_revert(&mut self, sector: u64, seen: SectorValue) {
-        self.reverted.insert((sector, write_of(seen)));
+    pub(crate) fn record_revert(&mut self, sector: u64, [before, after]: [SectorValue; 2]) {
+        self.lost.insert((sector, write_of(before)));
+        self.reverted.insert((sector, write_of(after)));
     }
 
-    /// True if a lost cache has brought this value back on some copy.
-    pub(crate) fn was_reverted_to(&self, sector: u64, seen: SectorValue) -> bool {
-        self.reverted.contains(&(sector, write_of(seen)))
+    /// True if some copy has lost `before` with its cache and got `after`, and no read from `since` on has returned `before`.
+    pub(crate) fn may_revert(&self, sector: u64, [before, after]: [SectorValue; 2], since: u64) -> bool {
+        let was_read =
+            self.reads.iter().any(|it| (it.sector, it.write) == (sector, write_of(before)) && it.began > since);
+        !was_read
+            && self.lost.contains(&(sector, write_of(before)))
+            && self.reverted.contains(&(sector, write_of(after)))
     }
 
     /// Checks all reads. Returns the number of sector reads checked, or a description of the contradiction.

@@ -70,6 +70,8 @@ pub(crate) struct InvariantState {
     pub(crate) receives_added_space: Vec<[bool; 2]>,
     /// The number of disk attaches, by node.
     pub(crate) attaches: [u64; 2],
+    /// The oracle's order at the last attach, by node.
+    attached_at: [u64; 2],
     /// By node: its process has logged that an acknowledged write may be lost.
     pub(crate) has_warned: [bool; 2],
     /// By volume: a resize has been requested.
@@ -103,6 +105,7 @@ impl InvariantState {
             full_sync_was_due: vec![!starts_in_sync; volumes],
             receives_added_space: vec![[false; 2]; volumes],
             attaches: [0; 2],
+            attached_at: [0; 2],
             has_warned: [false; 2],
             grows: vec![false; volumes],
             is_invalidated_whole: vec![[false; 2]; volumes],
@@ -610,6 +613,9 @@ impl Simulation {
         self.invariants.crashes += u64::from(went);
         let came = new.disk > DiskState::Failed && old.is_none_or(|old| old.disk <= DiskState::Failed);
         self.invariants.attaches[node] += u64::from(came);
+        if came {
+            self.invariants.attached_at[node] = self.oracle.order;
+        }
         // The disk may have gone before the bits that a resync cleared were written.
         self.invariants.resynced[volume] &= !came;
         // Detached, or failed.

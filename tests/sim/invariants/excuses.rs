@@ -64,7 +64,8 @@ impl Simulation {
     }
 
     /// Both nodes have crashed, and only the source of the resync has kept an unflushed write. If its stored checksum matches the
-    /// target, it cannot tell that write from rot, and takes the older data. This makes such a healing write legal.
+    /// target, it cannot tell that write from rot, and takes the older data. This makes such a healing write legal,
+    /// unless a client has read the newer data since the crash.
     pub(crate) fn allow_rollback_to_hint(&mut self, node: usize, volume: usize, operation: &DiskOperation) {
         let DiskOperation::Write { offset, payload, fua: true, .. } = operation else { return };
         let is_source = |it: VolumeState| it.disk == DiskState::UpToDate && !it.is_in_sync();
@@ -78,7 +79,10 @@ impl Simulation {
             let before = decode_sector(sector, self.nodes[node].disks[volume].view.sector(sector));
             let after = decode_sector(sector, Some(bytes));
             let was_written_alone = self.oracle.copies[volume][node].exclusive.contains_key(&sector);
-            if before != after && !was_written_alone && self.histories[volume].was_reverted_to(sector, after) {
+            if before != after
+                && !was_written_alone
+                && self.histories[volume].may_revert(sector, [before, after], self.invariants.attached_at[node])
+            {
                 self.oracle.regress(volume, node, sector, [before, after], None);
                 self.allow_in_pending_reads(node, volume, sector..=sector);
             }
