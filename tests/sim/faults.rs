@@ -157,7 +157,7 @@ impl Simulation {
             let [after, other] = [node, 1 - node].map(|on| &self.nodes[on].disks[volume].view);
             let [before, after, other] = [before, after, other].map(|view| decode_sector(sector, view.sector(sector)));
             if before != after {
-                self.histories[volume].record_revert(sector, [before, after]);
+                self.histories[volume].record_revert(sector, after);
                 self.oracle.regress(volume, node, sector, [before, after], other_continues.then_some(other));
                 self.allow_in_pending_reads(node, volume, sector..=sector);
             }

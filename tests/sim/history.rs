@@ -32,8 +32,8 @@ pub(crate) struct History {
     reads: Vec<SectorRead>,
     /// The sectors and old values that a lost cache has brought back.
     reverted: BTreeSet<(u64, Option<u64>)>,
-    /// The unflushed values that they have replaced.
-    lost: BTreeSet<(u64, Option<u64>)>,
+    /// Those of them since the copies last came in sync. No later write to such a sector was flushed on both.
+    reverted_since_sync: BTreeSet<(u64, Option<u64>)>,
     last_reset: Option<u64>,
 }
 
@@ -49,18 +49,20 @@ impl History {
         }
     }
 
-    pub(crate) fn record_revert(&mut self, sector: u64, [before, after]: [SectorValue; 2]) {
-        self.lost.insert((sector, write_of(before)));
-        self.reverted.insert((sector, write_of(after)));
+    pub(crate) fn record_revert(&mut self, sector: u64, seen: SectorValue) {
+        self.reverted.insert((sector, write_of(seen)));
+        self.reverted_since_sync.insert((sector, write_of(seen)));
     }
 
-    /// True if some copy has lost `before` with its cache and got `after`, and no read from `since` on has returned `before`.
+    /// True if a lost cache has brought `after` back since the last resync, and no read from `since` on has returned `before`.
     pub(crate) fn may_revert(&self, sector: u64, [before, after]: [SectorValue; 2], since: u64) -> bool {
         let was_read =
             self.reads.iter().any(|it| (it.sector, it.write) == (sector, write_of(before)) && it.began > since);
-        !was_read
-            && self.lost.contains(&(sector, write_of(before)))
-            && self.reverted.contains(&(sector, write_of(after)))
+        !was_read && self.reverted_since_sync.contains(&(sector, write_of(after)))
+    }
+
+    pub(crate) fn on_in_sync(&mut self) {
+        self.reverted_since_sync.clear();
     }
 
     /// Checks all reads. Returns the number of sector reads checked, or a description of the contradiction.

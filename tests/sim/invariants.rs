@@ -799,6 +799,7 @@ impl Simulation {
             self.invariants.resynced[volume] &= target.is_some();
             let views = [0, 1].map(|on| &self.nodes[on].disks[volume].view);
             self.oracle.unify(volume, target, views);
+            self.histories[volume].on_in_sync();
             self.count("times in sync");
         }
         self.invariants.in_sync[volume] = in_sync;
