@@ -141,12 +141,11 @@ impl Run {
             }
             // A failed flush also fails the table's writes in flight, which detaches the disk.
             (Faults::FailedIo, false, _)
-                if rig.in_flight.iter().all(|it| matches!(it, (IoId::Data(_), Io::Write { .. }, _))) =>
+                if rig.in_flight.iter().all(|it| matches!(it, (IoId::Data(_), Io::Write { .. }, _)))
+                    && self.pending.values().all(|it| !it.locked.is_empty()) =>
             {
-                if self.pending.values().all(|it| !it.locked.is_empty()) {
-                    rig.lose_unflushed();
-                    rig.layer.on_flush_failed();
-                }
+                rig.lose_unflushed();
+                rig.layer.on_flush_failed();
             }
             _ => {}
         }

@@ -17,6 +17,8 @@ pub(super) const BLOCKS: u64 = 48;
 /// The byte that only rot writes.
 pub(super) const ROT: u8 = 0xEE;
 
+type IoResult = Result<Bytes, IoFailed>;
+
 pub(super) struct Rig {
     pub(super) rng: Rng,
     pub(super) now: Instant,
@@ -29,7 +31,7 @@ pub(super) struct Rig {
     /// By offset, the earlier contents that each unflushed sector may return to.
     unflushed: BTreeMap<usize, Vec<Vec<u8>>>,
     /// The operations in flight, each with its result once it has taken effect.
-    pub(super) in_flight: Vec<(IoId, Io, Option<Result<Bytes, IoFailed>>)>,
+    pub(super) in_flight: Vec<(IoId, Io, Option<IoResult>)>,
     pub(super) operations: usize,
     pub(super) loses_table_writes: bool,
     tickets: u64,
