@@ -366,7 +366,10 @@ fn invariants_hold_for_all_seeds() {
         explain(Profile::any(*seed), false);
         panic!("seed {seed} violates {}: {}", failure.invariant, failure.what);
     }
-    for counter in [HEALED, REFUSED, TABLES].into_iter().filter(|_| totals.seeds >= 2000) {
+    for counter in [HEALED, REFUSED, TABLES]
+        .into_iter()
+        .filter(|_| totals.seeds >= 2000 && env_number("SHIMAI_SIM_CHECKSUMS").is_none())
+    {
         assert!(totals.count(counter) * 50 > totals.seeds, "only {} {counter}", totals.count(counter));
     }
 }

@@ -41,8 +41,8 @@ pub(crate) trait Copies {
     fn with_resource(&mut self, host: usize, call: impl FnOnce(&mut Resource, Instant, &mut Vec<Action>));
     fn data_disk(&mut self, host: usize) -> &mut Disk;
     fn metadata_disk(&self, host: usize) -> (&Disk, Placement);
-    /// False if the protocol is too old for a copy to compare its blocks with another.
-    fn can_compare(&self) -> bool {
+    /// False if no other copy can confirm the block.
+    fn can_compare(&self, _block: u64) -> bool {
         true
     }
     fn run_for(&mut self, duration: u64) -> Checked;
@@ -237,7 +237,7 @@ impl<S: Copies> Driver<'_, S> {
         if statuses.len() < self.sim.copy_hosts().len() && self.checksums.mode != Mode::Intermittent {
             return violation(format!("a copy has no table: {statuses:?}"));
         }
-        let can_compare = self.sim.can_compare() && self.sim.watch().older_hosts.is_empty();
+        let has_older_host = !self.sim.watch().older_hosts.is_empty();
         let mut agreed: Vec<Option<u32>> = Vec::new();
         for (host, status) in statuses {
             self.await_closed_regions(host)?;
@@ -252,7 +252,9 @@ impl<S: Copies> Driver<'_, S> {
                 let data = self.sim.data_disk(host).stable.read(block * BLOCK, BLOCK);
                 let (entry, crc) = (entries[block as usize], if is_zero(&data) { ZERO_CRC } else { block_crc(&data) });
                 let is_watched = self.checksums.mode.has_damage() && WATCHED.contains(&block);
-                if (is_watched && has_finding || !can_compare) && !matches!(entry, Entry::Sure(_)) {
+                if !matches!(entry, Entry::Sure(_))
+                    && (is_watched && has_finding || has_older_host || !self.sim.can_compare(block))
+                {
                     continue;
                 } else if entry != Entry::Sure(crc) {
                     return violation(format!("block {block} of host {host} has CRC {crc} and {entry:?}: {status:?}"));

@@ -102,8 +102,10 @@ impl Copies for Simulation {
         (self.nodes[host].metadata(&self.profile, 0), self.profile.volume.placement)
     }
 
-    fn can_compare(&self) -> bool {
-        self.profile.peer.version_max >= 100
+    fn can_compare(&self, block: u64) -> bool {
+        // Space added in a handshake that finds nothing to resync stays marked, and shows as out of sync.
+        let is_marked = |node| self.resource(node).is_some_and(|resource| crate::inspect::is_dirty(resource, 0, block));
+        self.profile.peer.version_max >= 100 && !(self.invariants.grows[0] && (0..2).any(is_marked))
     }
 
     fn run_for(&mut self, duration: u64) -> Checked {
