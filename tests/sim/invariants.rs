@@ -432,6 +432,10 @@ impl Simulation {
         }
         self.check_write_order(node, volume, operation);
         self.allow_rollback_to_hint(node, volume, operation);
+        // The disk gets its own data back, so it stays consistent.
+        if self.watch.only_replaces_rot(&self.nodes[node].disks[volume], operation) {
+            return;
+        }
         let Some(facts) = self.facts(node, volume) else { return };
         // A node that is Behind still receives the writes sent before its source went Ahead.
         let takes_blocks = facts.is_target() && facts.connection != ConnectionState::Behind;

@@ -19,7 +19,7 @@ use shimai::replica::event::{Request, RequestKind};
 use super::Checksums;
 use super::driver::require;
 use crate::contents::{BLOCK, SECTOR};
-use crate::disk::Span;
+use crate::disk::{Disk, Span};
 use crate::oracle::{SectorValue, decode_sector, write_payload};
 use crate::simulation::Failure;
 
@@ -132,6 +132,14 @@ impl Watch {
 
     pub(super) fn on_rot(&mut self, host: usize, block: u64, bytes: Bytes) {
         self.rot.push(Rot { host, block, bytes, is_reported: false });
+    }
+
+    /// True if this write changes rotten sectors of a disk and no others, as healing by the expected checksum does.
+    pub(crate) fn only_replaces_rot(&self, disk: &Disk, operation: &DiskOperation) -> bool {
+        let DiskOperation::Write { offset, payload, fua: true, .. } = operation else { return false };
+        let sectors = (*offset / SECTOR..).map(|sector| disk.view.read(sector, 1)).zip(payload.chunks(SECTOR as usize));
+        let mut changed = sectors.filter(|(old, new)| old[..] != **new).peekable();
+        changed.peek().is_some() && changed.all(|(old, _)| self.rot.iter().any(|rot| rot.bytes[..] == old[..]))
     }
 
     /// Gives up the requests in flight and the unflushed writes of a Primary that has ended.
