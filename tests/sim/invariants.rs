@@ -452,13 +452,14 @@ impl Simulation {
                 _ => false,
             })
         };
-        // Protocols A and B have acknowledged such a write while a snapshot still holds it back.
+        // Protocols A and B have acknowledged such a write while a snapshot holds it back, or its checksum region opens.
         let was_held = || {
             let DiskOperation::Write { payload, .. } = operation else { return false };
             let SectorValue::Write(id) = decode_sector(start, payload.get(..SECTOR as usize)) else { return false };
             let until = self.invariants.in_sync_until[volume][node];
             self.excuse_asynchronous()
-                && self.nodes[node].stores.stores.keys().any(|(of, _)| *of == volume)
+                && (self.profile.checksums.is_some()
+                    || self.nodes[node].stores.stores.keys().any(|(of, _)| *of == volume))
                 && self.oracle.record(id).is_some_and(|record| record.span == (start, end) && record.submitted <= until)
         };
         let is_in_order =
