@@ -148,3 +148,12 @@ impl Copies for Simulation {
         self.failure = Some(failure);
     }
 }
+
+/// Among them are a hint that undoes an unflushed write, added space that stays marked, and a scrub with protocol 96.
+#[test]
+fn invariants_hold_for_seeds_with_rare_checksum_situations() {
+    for seed in crate::runner::sample([4308, 5237, 6967, 14_101, 18_934]) {
+        let failure = crate::runner::run(Profile::any(seed), false).failure;
+        assert!(failure.is_none(), "seed {seed}: {failure:?}");
+    }
+}
