@@ -348,6 +348,8 @@ restore of R failed on N: D
 volume R created on N: D
 volume R deleted on N
 volume R adopted on N
+volume R imported on N: D
+cluster R rebuilt on N without D
 change of volume R was undone: D
 disk of R replaced on N
 volume R attached on N
@@ -366,6 +368,9 @@ change of R requested on N by D
 volume R rolled back to snapshot D
 backup of R finished on N: D
 backup of R failed on N: D
+damaged blocks of R healed on N: D
+damaged blocks of R cannot be healed on N: D
+scrub of R finished on N
 copy of R on N left behind: D";
         assert_eq!(lines.join("\n"), expected);
         for (event, kind) in state.timeline.after(0).zip(all) {
