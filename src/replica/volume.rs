@@ -157,8 +157,8 @@ impl Volume {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-let of_checksums = earlier(self.checksum_deadline(), self.healing.next_deadline());
-earlier(earlier(self.backing.next_deadline(), self.generations.peer_uuid_deadline), of_checksums)
+        let of_checksums = earlier(self.checksum_deadline(), self.healing.next_deadline());
+        earlier(earlier(self.backing.next_deadline(), self.generations.peer_uuid_deadline), of_checksums)
     }
 
     /// Runs `then` once every bitmap page that is dirty now has been written.
