@@ -26,6 +26,7 @@ fn a_checksum_disk_must_be_blank_and_then_detects_damage_over_a_restart() {
 
     let disk = File::options().write(true).open(node.disk()).unwrap();
     disk.write_all_at(b"damage", 100).and_then(|()| disk.sync_data()).unwrap();
+    drop(disk);
     while !node.handle.is_finished() {
         std::thread::yield_now();
     }

@@ -1,7 +1,7 @@
 //! Tests of checked reads, on tables that `NewTable` has written.
 
 use nix::fcntl::{FallocateFlags, fallocate};
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempPath};
 
 use super::*;
 use crate::engine::offline::{MetadataLocation, NewTable, check_resize, create_initial_md, erase_stale_anchor};
@@ -15,24 +15,29 @@ const BYTES: u64 = (BORDER + 1) * BLOCK_BYTES + 512;
 /// The blocks that are filled with the byte 7. The others are holes.
 const WRITTEN: [(u64, usize); 3] = [(BORDER - 1, 4096), (BORDER, 4096), (BORDER + 1, 512)];
 
-fn disk(entry: fn(u32) -> Entry) -> NamedTempFile {
-    let disk = NamedTempFile::new().unwrap();
-    disk.as_file().set_len(228 << 20).unwrap();
+/// The file must be closed between the steps, or it would count as in use.
+fn open(disk: &TempPath) -> std::fs::File {
+    std::fs::File::options().write(true).open(disk).unwrap()
+}
+
+fn disk(entry: fn(u32) -> Entry) -> TempPath {
+    let disk = NamedTempFile::new().unwrap().into_temp_path();
+    open(&disk).set_len(228 << 20).unwrap();
     let mut entries = vec![Entry::Sure(ZERO_CRC); 2 * BORDER as usize];
     for (block, bytes) in WRITTEN {
-        disk.as_file().write_all_at(&vec![7; bytes], block * BLOCK_BYTES).unwrap();
+        open(&disk).write_all_at(&vec![7; bytes], block * BLOCK_BYTES).unwrap();
         entries[block as usize] = entry(block_crc(&vec![7; bytes]));
     }
-    let metadata = create_initial_md(disk.path(), BYTES, Some(0x100), 1).unwrap();
-    let table = NewTable::plan(disk.path(), BYTES, Some(metadata)).unwrap();
+    let metadata = create_initial_md(&disk, BYTES, Some(0x100), 1).unwrap();
+    let table = NewTable::plan(&disk, BYTES, Some(metadata)).unwrap();
     table
         .write_entries(&mut |blocks| Ok(Entries::Listed(entries[blocks.start as usize..blocks.end as usize].to_vec())))
         .unwrap();
     disk
 }
 
-fn damaged(disk: &NamedTempFile) -> Vec<u64> {
-    let mut image = DiskImage::open(disk.path(), BYTES).unwrap();
+fn damaged(disk: &TempPath) -> Vec<u64> {
+    let mut image = DiskImage::open(disk, BYTES).unwrap();
     image.check(0..image.blocks()).unwrap().iter().map(|it| it.block).collect()
 }
 
@@ -40,9 +45,9 @@ fn damaged(disk: &NamedTempFile) -> Vec<u64> {
 fn damaged_block_fails_its_reads_until_it_is_repaired_with_matching_data() {
     for entry in [Entry::Sure, Entry::Bad] {
         let (disk, range) = (disk(entry), BYTES - 5000..BYTES - 3);
-        disk.as_file().write_all_at(&[8], BYTES - 1).unwrap();
+        open(&disk).write_all_at(&[8], BYTES - 1).unwrap();
         assert_eq!(damaged(&disk), [BORDER + 1]);
-        let mut image = DiskImage::open(disk.path(), BYTES).unwrap();
+        let mut image = DiskImage::open(&disk, BYTES).unwrap();
         assert_eq!(image.read(range.start..range.start + 999).unwrap(), Ok(vec![7; 999]));
         let found = image.read(range.clone()).unwrap().unwrap_err();
         assert_eq!(image.repair(&found, &mut |_, _| Some(vec![6; 512])).unwrap(), found);
@@ -55,18 +60,18 @@ fn damaged_block_fails_its_reads_until_it_is_repaired_with_matching_data() {
 fn hole_in_place_of_data_is_damage_and_is_not_reported_as_a_hole() {
     let (disk, start) = (disk(Entry::Sure), (BORDER - 1) * BLOCK_BYTES);
     let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-    fallocate(disk.as_file(), punch, start.cast_signed(), 4096).unwrap();
+    fallocate(open(&disk), punch, start.cast_signed(), 4096).unwrap();
     assert_eq!(damaged(&disk), [BORDER - 1]);
-    let holes = DiskImage::open(disk.path(), BYTES).unwrap().holes(0..BYTES, 9).unwrap();
+    let holes = DiskImage::open(&disk, BYTES).unwrap().holes(0..BYTES, 9).unwrap();
     assert_eq!((holes.len(), holes[0].clone()), (1, 0..start));
 }
 
 #[test]
 fn mismatch_is_no_damage_with_a_hint_or_without_an_anchor() {
     let [hinted, erased] = [Entry::Hint, Entry::Sure].map(disk);
-    erase_stale_anchor(erased.path(), BYTES).unwrap();
+    erase_stale_anchor(&erased, BYTES).unwrap();
     for disk in [hinted, erased] {
-        disk.as_file().write_all_at(&[8], BYTES - 1).unwrap();
+        open(&disk).write_all_at(&[8], BYTES - 1).unwrap();
         assert!(damaged(&disk).is_empty());
     }
 }
@@ -74,32 +79,32 @@ fn mismatch_is_no_damage_with_a_hint_or_without_an_anchor() {
 #[test]
 fn anchor_inside_the_data_is_ignored_and_kept() {
     let disk = disk(Entry::Sure);
-    erase_stale_anchor(disk.path(), 228 << 20).unwrap();
-    assert_eq!([228 << 20, BYTES].map(|bytes| DiskImage::open(disk.path(), bytes).unwrap().has_table()), [false, true]);
+    erase_stale_anchor(&disk, 228 << 20).unwrap();
+    assert_eq!([228 << 20, BYTES].map(|bytes| DiskImage::open(&disk, bytes).unwrap().has_table()), [false, true]);
 }
 
 #[test]
 fn table_survives_a_move_of_the_metadata_but_not_new_metadata() {
     let (disk, state) = (disk(Entry::Sure), tempfile::tempdir().unwrap());
-    let location = MetadataLocation { path: disk.path().to_owned(), placement: Placement::Internal };
+    let location = MetadataLocation { path: disk.to_path_buf(), placement: Placement::Internal };
     check_resize(&location, state.path(), 0, false).unwrap();
-    disk.as_file().set_len(240 << 20).unwrap();
+    open(&disk).set_len(240 << 20).unwrap();
     check_resize(&location, state.path(), 0, false).unwrap();
-    disk.as_file().write_all_at(&[8], 0).unwrap();
+    open(&disk).write_all_at(&[8], 0).unwrap();
     assert_eq!(damaged(&disk), [0]);
-    create_initial_md(disk.path(), BYTES, None, 1).unwrap();
-    assert!(!DiskImage::open(disk.path(), BYTES).unwrap().has_table());
+    create_initial_md(&disk, BYTES, None, 1).unwrap();
+    assert!(!DiskImage::open(&disk, BYTES).unwrap().has_table());
 }
 
 #[test]
 fn blank_regions_need_no_list_and_data_in_them_is_damage() {
-    let disk = NamedTempFile::new().unwrap();
-    disk.as_file().set_len(228 << 20).unwrap();
-    NewTable::plan(disk.path(), BYTES, None).unwrap().write_blank((BORDER + 1) * BLOCK_BYTES).unwrap();
-    let mut image = DiskImage::open(disk.path(), BYTES).unwrap();
+    let disk = NamedTempFile::new().unwrap().into_temp_path();
+    open(&disk).set_len(228 << 20).unwrap();
+    NewTable::plan(&disk, BYTES, None).unwrap().write_blank((BORDER + 1) * BLOCK_BYTES).unwrap();
+    let mut image = DiskImage::open(&disk, BYTES).unwrap();
     assert_eq!(image.entries(5..BORDER + 1).unwrap(), Entries::Zeroes);
     assert_eq!(image.entries(BORDER..BORDER + 2).unwrap().to_list(2), [Entry::Sure(ZERO_CRC), Entry::Unknown]);
     assert!(image.check(0..BORDER).unwrap().is_empty());
-    disk.as_file().write_all_at(&[8], 9 * BLOCK_BYTES).unwrap();
+    open(&disk).write_all_at(&[8], 9 * BLOCK_BYTES).unwrap();
     assert_eq!(image.check(0..BORDER).unwrap(), [DamagedBlock { block: 9, expected: Some(ZERO_CRC) }]);
 }
