@@ -1,4 +1,4 @@
-//! What is known about an image without reading its data. `docs/reference/disk-formats.md` has the layouts.
+//! What is known about an image without reading its data. `docs/dev/disk-formats.md` has the layouts.
 
 use bytes::{Buf, BufMut};
 use crc32c::{crc32c, crc32c_append};

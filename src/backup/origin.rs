@@ -1,4 +1,4 @@
-//! The header extension that says whose data a backup has. `docs/reference/disk-formats.md` has its layout.
+//! The header extension that says whose data a backup has. `docs/dev/disk-formats.md` has its layout.
 
 use bytes::{Buf, BufMut};
 use crc32c::crc32c;

@@ -1,7 +1,7 @@
 //! The messages between the nodes of a multi-copy resource. They travel in the extension packet, on the data stream.
 //!
 //! The first byte selects the message, and all numbers are big-endian. A set of nodes is a mask with one bit per node id.
-//! `docs/reference/protocols.md` lists the fields, and `replica::rules::multi_copy` interprets the messages.
+//! `docs/dev/protocols.md` lists the fields, and `replica::rules::multi_copy` interprets the messages.
 
 use std::ops::Range;
 

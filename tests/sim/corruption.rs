@@ -5,7 +5,7 @@
 //! a resync or `repair` makes them equal.
 //!
 //! A disk is replaced or restored from an image only while the other disk has all data. The operator invalidates a
-//! restored disk before connecting it, as `docs/guide/split-brain.md` says, because generations cannot distinguish an
+//! restored disk before connecting it, as `docs/guide/drbd/split-brain.md` says, since generations cannot distinguish an
 //! image from its original.
 
 use bytes::Bytes;

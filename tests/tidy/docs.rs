@@ -40,7 +40,7 @@ fn links_lead_to_files_and_headings() {
             .replace(' ', "-")
             .replace(|it: char| !it.is_alphanumeric() && it != '-', "")
     };
-    let pages = sources("docs", "md").into_iter().chain(sources("benches", "md")).map(|(path, _)| path);
+    let pages = ["docs", "benches", "tests"].into_iter().flat_map(|it| sources(it, "md")).map(|(path, _)| path);
     let top_level = fs::read_dir(root()).expect("the repository is readable").map(|entry| entry.unwrap().path());
     let top_level = top_level.filter(|path| path.extension().is_some_and(|it| it == "md"));
     let mut broken = Vec::new();
@@ -74,18 +74,18 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/cluster.md", 11),
     ("docs/guide/copies.md", 6),
     ("docs/guide/disaster-recovery.md", 5),
+    ("docs/guide/drbd/migration.md", 1),
+    ("docs/guide/drbd/pacemaker.md", 2),
+    ("docs/guide/drbd/res-files.md", 3),
+    ("docs/guide/drbd/split-brain.md", 2),
     ("docs/guide/examples.md", 7),
     ("docs/guide/fencing.md", 5),
-    ("docs/guide/migration.md", 1),
     ("docs/guide/monitoring.md", 5),
     ("docs/guide/operations.md", 19),
-    ("docs/guide/pacemaker.md", 2),
     ("docs/guide/pools.md", 2),
-    ("docs/guide/res-files.md", 3),
     ("docs/guide/services.md", 2),
     ("docs/guide/shared-storage.md", 12),
     ("docs/guide/snapshots.md", 6),
-    ("docs/guide/split-brain.md", 2),
     ("docs/guide/troubleshooting.md", 3),
     ("docs/guide/virtual-machines.md", 1),
     ("docs/guide/volumes.md", 3),

@@ -1,4 +1,4 @@
-//! Checks the tables in `docs/dev/supported.md`: each row has a test or a reason, and each named test exists.
+//! Checks the tables in `tests/supported.md`: each row has a test or a reason, and each named test exists.
 
 use std::fs;
 
@@ -32,7 +32,7 @@ fn every_named_test_exists() {
     let named: Vec<&str> = rows(&page).flat_map(named_tests).collect();
     assert!(named.len() > 300, "only {} tests are named", named.len());
     let missing: Vec<&str> = named.into_iter().filter(|name| !exists(name)).collect();
-    assert!(missing.is_empty(), "docs/dev/supported.md names tests that do not exist: {missing:#?}");
+    assert!(missing.is_empty(), "tests/supported.md names tests that do not exist: {missing:#?}");
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_missing_test_and_a_row_without_evidence_are_detected() {
 }
 
 fn page() -> String {
-    fs::read_to_string(root().join("docs/dev/supported.md")).expect("the page exists")
+    fs::read_to_string(root().join("tests/supported.md")).expect("the page exists")
 }
 
 /// The rows of all tables, without their header rows.

@@ -11,7 +11,7 @@ use crate::harness::tools::{run, spawn};
 use std::fs;
 use std::path::PathBuf;
 
-pub(super) const PACEMAKER: &str = include_str!("../../../docs/guide/pacemaker.md");
+pub(super) const PACEMAKER: &str = include_str!("../../../docs/guide/drbd/pacemaker.md");
 
 /// A script that loops in one qemu-io, verifying the previous round's write before the next. It exits with its parent.
 const VERIFY_LOOP: &str = r#"exec qemu-io --image-opts "$0" < <(n=1; echo "write -P 1 0 64k"

@@ -23,7 +23,7 @@ const SECTIONS: [(&str, &str); 15] = [
     ("guide/troubleshooting.md", "A service does not start"),
     ("guide/backup.md", "# "),
     ("reference/nbd.md", "Block status"),
-    ("guide/migration.md", "Import a configuration"),
+    ("guide/drbd/migration.md", "Import a configuration"),
     ("guide/monitoring.md", "Alert programs"),
     ("guide/monitoring.md", "Timeline"),
     ("guide/monitoring.md", "SNMP traps"),
@@ -131,9 +131,9 @@ fn a_pair_without_a_manager_is_made_backed_up_split_and_encrypted_as_the_pages_s
     testbed.sh(1, "shimai secondary data");
     testbed.sh_on_both("shimai connect data; :");
     testbed.wait(0, "shimai why data | grep -i 'split.brain'");
-    testbed.run_section(&read("guide/split-brain.md"), "# ");
+    testbed.run_section(&read("guide/drbd/split-brain.md"), "# ");
     testbed.wait_for_primary();
-    testbed.run_section(&read("guide/split-brain.md"), "Recover discarded data");
+    testbed.run_section(&read("guide/drbd/split-brain.md"), "Recover discarded data");
     testbed.sh(1, "qemu-io -f raw before.img -c 'read -P 3 0 4k'");
 
     testbed.sh(0, &format!("{end}; {CERTIFICATES}"));
@@ -238,8 +238,10 @@ fn three_members_are_drilled_and_fence_for_pacemaker_as_the_pages_say() {
         "{output}"
     );
     start_cluster(&testbed);
-    testbed
-        .sh(0, read("guide/pacemaker.md").split('`').find(|it| it.starts_with("pcs stonith create shimai")).unwrap());
+    testbed.sh(
+        0,
+        read("guide/drbd/pacemaker.md").split('`').find(|it| it.starts_with("pcs stonith create shimai")).unwrap(),
+    );
     testbed.wait(0, "crm_mon -1 | grep 'fence_shimai.*Started'");
     testbed.sh(0, "pcs stonith fence bravo --off");
     poll_slowly("the machine is off", || if testbed.has_power(1) { Err("it runs".into()) } else { Ok(()) });

@@ -39,7 +39,7 @@ use std::process::Child;
 
 const PREFIX: &str = "shimai-cluster-";
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
-const RES_FILES: &str = include_str!("../../../docs/guide/res-files.md");
+const RES_FILES: &str = include_str!("../../../docs/guide/drbd/res-files.md");
 const INSTALL: &str = include_str!("../../../docs/install.md");
 const OPERATIONS: &str = include_str!("../../../docs/guide/operations.md");
 const CLIENTS: &str = include_str!("../../../docs/guide/clients.md");

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Instant;
 
-const PAGE: &str = include_str!("../../../docs/guide/pacemaker.md");
+const PAGE: &str = include_str!("../../../docs/guide/drbd/pacemaker.md");
 const GUIDE: &str = include_str!("../../golden/data/guides/web.txt");
 
 /// Corosync's default token timeout in milliseconds.

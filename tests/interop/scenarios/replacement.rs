@@ -1,5 +1,5 @@
 //! Replaces two kernel nodes with shimai, one at a time, while a file system stays mounted and in use. The steps follow
-//! `docs/guide/migration.md`.
+//! `docs/guide/drbd/migration.md`.
 //!
 //! ```text
 //!           bravo: the mount is here             alpha
