@@ -92,7 +92,9 @@ impl Action {
         match self {
             Self::CreatePool(it) => ("pool create", None, Some(&it.name)),
             Self::DeletePool(it) => ("pool delete", None, Some(&it.name)),
-            Self::CreateVolume(it) if it.source.is_some() => ("volume clone", Some(&it.name), None),
+            Self::CreateVolume(it) if it.source.is_some() || it.source_volume.is_some() => {
+                ("volume clone", Some(&it.name), None)
+            }
             Self::CreateVolume(it) => ("volume create", Some(&it.name), None),
             Self::SetVolume(it) => ("volume set", Some(&it.volume), None),
             Self::GrowVolume(it) => ("volume grow", Some(&it.volume), None),
@@ -155,7 +157,7 @@ pub struct DeletePool {
     pub name: String,
 }
 
-/// Creates a blank volume, or a clone of a snapshot.
+/// Creates a blank volume, or a clone of a snapshot or of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -168,12 +170,18 @@ pub struct CreateVolume {
     /// The snapshot to clone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<SnapshotName>,
+    /// The volume to clone, through a snapshot that the cluster takes and deletes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_volume: Option<String>,
     /// The pool. The default is the pool `default`, or for a clone that of its source.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
     /// The nodes for the copies. By default the cluster chooses them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
+    /// A node that gets a copy if it can take one. A repetition under the same key may name another node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preferred_node: Option<String>,
     /// The number of copies. The default is one on each of `nodes`, or two.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copies: Option<usize>,
@@ -183,6 +191,9 @@ pub struct CreateVolume {
     /// Serve the volume only after `shimai restore` has filled it. The called node gets a copy, and `mount` is only checked.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_restore: bool,
+    /// Record that the caller has yet to create a file system. A clone ignores this, and has the record of its source.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_format: bool,
     /// The directory at which the Primary mounts the volume's file system.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mount: Option<String>,
@@ -222,6 +233,9 @@ pub struct SetVolume {
     /// Create a file system for `mount` if the volume is blank.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub mkfs: bool,
+    /// Clear `awaits-format`. It is refused unless the volume still has the attachment with this id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub formatted_by: Option<Id>,
     /// A virtual IP that follows the Primary. An empty value removes it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vip: Option<String>,
@@ -251,6 +265,9 @@ pub struct DeleteVolume {
     /// Leave the disks of the copies on their nodes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keep_disks: bool,
+    /// Keep the snapshots usable. The volume then stays listed as `snapshots-only` until the last one is deleted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keep_snapshots: bool,
     /// Continue although the volume is in use.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,

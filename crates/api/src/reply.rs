@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::view::{
-    ActivityView, HealthView, List, MemberView, OperationView, PoolView, ScheduleView, SnapshotView, StorageView,
-    SummaryView, VolumeView, WhyView,
+    ActivityView, ClusterView, HealthView, List, MemberView, OperationView, PoolView, ScheduleView, SnapshotView,
+    StorageView, SummaryView, VolumeView, WhyView,
 };
 use crate::{Described, Note, Warning};
 
@@ -40,6 +40,10 @@ pub enum Reply {
     Why(WhyView),
     /// All pools and volumes.
     Storage(StorageView),
+    /// The members and the attachments.
+    Cluster(Box<ClusterView>),
+    /// A secret token for joining the cluster.
+    JoinToken(String),
     /// A volume as `.res` text.
     Definition(String),
 }

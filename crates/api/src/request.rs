@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Action, Id};
+use crate::{Action, Id, Membership};
 
 /// A request to a daemon. Each variant names its [`Reply`](crate::Reply).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -44,6 +44,14 @@ pub enum Request {
     Why(String),
     /// Returns all pools and volumes without asking any node, at once or after a change. The reply is `Storage`.
     Watch(Watch),
+    /// Returns the members and the attachments, at once or when they differ from an earlier reply of this node. It asks no other
+    /// node, and also works outside a cluster. The reply is `Cluster`.
+    Cluster(Watch),
+    /// Changes the members. Only the admin socket accepts it. The reply is `Change`, which has only `changed`.
+    Membership(Membership),
+    /// Creates a token that lets the named node join once, within ten minutes and while this daemon runs. If that node is a member,
+    /// the joining machine replaces it. Only the admin socket accepts it. The reply is `JoinToken`.
+    JoinToken(String),
     /// Returns the named volume as `.res` text, with its secrets. The reply is `Definition`.
     Definition(String),
     /// Checks that `restore` may overwrite a resource. The reply is `Change`.

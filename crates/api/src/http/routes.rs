@@ -62,13 +62,26 @@ fn volumes() -> Vec<Route> {
             .named("ExplainVolume", "Explains the state of one volume."),
         change("POST", "/v1/volumes", A::CreateVolume)
             .required(&["name"])
-            .optional(&["size", "source", "pool", "nodes", "copies", "multi-copy", "vip", "options", "labels"])
+            .optional(&[
+                "size",
+                "source",
+                "source-volume",
+                "pool",
+                "nodes",
+                "preferred-node",
+                "copies",
+                "multi-copy",
+                "awaits-format",
+                "vip",
+                "options",
+                "labels",
+            ])
             .local(&["mount", "fs", "awaits-restore"])
             .options(&["if-not-exists", "snapshot-id"]),
         change("PATCH", "/v1/volumes/{volume}", A::SetVolume)
-            .optional(&["options", "labels", "vip"])
+            .optional(&["options", "labels", "vip", "formatted-by"])
             .local(&["mount", "fs", "mkfs", "force"]),
-        change("DELETE", "/v1/volumes/{volume}", A::DeleteVolume).optional(&["keep-disks", "force"]),
+        change("DELETE", "/v1/volumes/{volume}", A::DeleteVolume).optional(&["keep-disks", "keep-snapshots", "force"]),
         change("PUT", "/v1/volumes/{volume}/exports/{client}", A::ExportVolume)
             .optional(&["certificate", "read-only", "shared", "address"])
             // The nodes would take this port from another service.

@@ -6,7 +6,50 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::AttachmentView;
 use crate::{ApiError, Id};
+
+/// The members and the attachments, as one daemon knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ClusterView {
+    /// The node whose daemon replies.
+    pub node: String,
+    /// Whether that node has cluster state. The fields below are empty without it, or if it cannot be read.
+    pub is_member: bool,
+    /// The cluster's name.
+    pub name: String,
+    /// The fingerprint of the cluster's authority, which distinguishes it from another cluster of the same name.
+    pub identity: String,
+    /// Whether the node has quorum. Otherwise the view may be out of date.
+    pub has_quorum: bool,
+    /// Whether the node is the Raft leader, and has quorum.
+    pub is_leader: bool,
+    /// The members, in the order of their names.
+    pub members: Vec<MemberView>,
+    /// The attachments by volume.
+    pub attachments: BTreeMap<String, AttachmentView>,
+    /// The attachments whose devices have failed.
+    pub lost_attachments: Vec<LostAttachmentView>,
+    /// A digest of the other fields, from which a watch on this node can continue.
+    pub version: u64,
+}
+
+/// An attachment that has ended while its device may have been in use. The device can no longer write.
+///
+/// It is listed until the volume is detached from that node or attached there again, or until the node leaves the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct LostAttachmentView {
+    /// The volume's name.
+    pub volume: String,
+    /// The attachment as it was.
+    pub attachment: AttachmentView,
+    /// Why it has ended, for people.
+    pub reason: String,
+}
 
 /// A node or an arbiter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -27,6 +70,14 @@ pub struct MemberView {
     pub attributes: BTreeMap<String, String>,
     /// The volumes that have a copy or a diskless host on it.
     pub volumes: Vec<String>,
+    /// Whether the cluster is waiting for the member's next daemon, after an announced replacement.
+    pub is_being_replaced: bool,
+    /// The volumes that would fall below their minimum if the member stopped now.
+    pub needed_by: Vec<String>,
+    /// Whether the cluster would lose its quorum if the member stopped now.
+    pub is_needed_for_quorum: bool,
+    /// The volumes whose copy on the member should be in sync, and is not.
+    pub out_of_sync: Vec<String>,
 }
 
 /// A change that a caller has asked for.

@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::activity::{ActivityView, HostActivity, LinkView, SyncProgress, TrafficView, WhyView};
 pub use self::checksums::ChecksumView;
-pub use self::cluster::{HealthProblem, HealthStatus, HealthView, MemberView, OperationState, OperationView};
+pub use self::cluster::{
+    ClusterView, HealthProblem, HealthStatus, HealthView, LostAttachmentView, MemberView, OperationState, OperationView,
+};
 pub use self::export::ExportView;
 pub use self::pool::{PoolKind, PoolUsage, PoolView};
 pub use self::summary::{

@@ -63,6 +63,9 @@ pub struct VolumeView {
     /// The block device for which the volume is reserved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub attachment: Option<AttachmentView>,
+    /// Whether the creator of the volume has yet to format it. Only then is it known to have no data.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_format: bool,
     /// The options that differ from the defaults. A secret is masked.
     pub options: BTreeMap<String, String>,
     /// The snapshots, oldest first.
@@ -298,6 +301,8 @@ pub enum VolumeState {
     ChangingSite,
     /// The volume is being deleted.
     Deleting,
+    /// The volume was deleted, and is listed until its last snapshot is deleted too.
+    SnapshotsOnly,
     /// The member has no quorum, or a later release has added the state.
     #[default]
     #[serde(other)]
@@ -323,6 +328,7 @@ impl VolumeState {
             Self::Converting => "converting",
             Self::ChangingSite => "changing-site",
             Self::Deleting => "deleting",
+            Self::SnapshotsOnly => "snapshots-only",
             Self::Unknown => "unknown",
         }
     }
