@@ -17,6 +17,9 @@ use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES, Sector, SectorRange};
 use crate::replica::event::DiskError;
 use crate::replica::{ChecksumDriver, ScrubOptions};
 
+/// The pages of one region, 256 KiB.
+const CACHE_PAGES_MIN: u64 = 64;
+
 /// How often a loop that is awake anyway adjusts its cache limits.
 const SHARE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -96,7 +99,7 @@ impl ResourceLoop {
             is_enabled,
             own_disk_bytes: disk.map(|_| opened.map_or(0, BlockFile::size)),
             // An audit needs room for the pages of a region.
-            cache_pages: (cache_bytes / BLOCK_BYTES).max(256) as usize,
+            cache_pages: (cache_bytes / BLOCK_BYTES).max(CACHE_PAGES_MIN) as usize,
             ..ChecksumOptions::default()
         };
         if is_enabled {
