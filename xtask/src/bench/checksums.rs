@@ -10,10 +10,10 @@ use super::load::{CPU, Load, RATE};
 use super::network::isolated;
 use super::{COLUMNS, heading, median, rounds, row, setting};
 
-/// The table of this volume has 4.6 MiB (SHIMAI_BENCH_MIB), so about four of five requests miss the small cache.
+/// The table of this volume has 4.6 MiB (SHIMAI_BENCH_MIB), so 95 % of random requests miss the small cache.
 const VOLUME_MIB: usize = 4 << 10;
-const SMALL_CACHE: &str = "checksum-cache=1M";
-const FAILOVERS: usize = 3;
+const SMALL_CACHE: &str = "checksum-cache=256K";
+const FAILOVERS: usize = 5;
 const OFF: &str = "checksums=off";
 
 const READS: Load = Load { range_bytes: u64::MAX, ..Load::READ };
@@ -65,6 +65,7 @@ fn compare_requests(volumes: &[CreatedVolume; 2]) -> Result<()> {
 
 /// The time from the crash of a Primary that has just been written until its successor has flushed a write.
 fn failover_seconds(volume: &mut CreatedVolume) -> Result<f64> {
+    volume.move_away_from_leader()?;
     volume.run(COMMITS)?;
     let crashed = volume.primary;
     volume.cluster.kill(crashed)?;

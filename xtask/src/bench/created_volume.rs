@@ -61,6 +61,14 @@ impl CreatedVolume {
         Ok(())
     }
 
+    /// Moves the Primary role if the Raft leader has it, so that a crash of the Primary causes no election.
+    pub(super) fn move_away_from_leader(&mut self) -> Result<()> {
+        if self.json("cluster status --json")?["leader"] == HOSTS[self.primary] {
+            self.cluster.run_cli(self.primary, &format!("volume move data {}", HOSTS[self.secondary()]))?;
+        }
+        self.find_primary()
+    }
+
     pub(super) fn secondary(&self) -> usize {
         (self.primary + 1) % self.copies
     }
