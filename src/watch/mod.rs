@@ -9,6 +9,7 @@
 pub(crate) mod activity;
 pub mod check;
 pub(crate) mod checksums;
+pub(crate) mod cluster_view;
 pub(crate) mod copies;
 pub mod metrics;
 pub mod runbook;

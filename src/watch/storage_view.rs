@@ -215,7 +215,9 @@ fn snapshot_view(volume: &str, name: &str, snapshot: &Snapshot) -> SnapshotView 
     })
 }
 
-fn attachment_view(catalog::Attachment { id, node, owner, since, device, .. }: catalog::Attachment) -> AttachmentView {
+pub(crate) fn attachment_view(
+    catalog::Attachment { id, node, owner, since, device, .. }: catalog::Attachment,
+) -> AttachmentView {
     build!(AttachmentView { id: Id(id), node, owner, since: since.0, device })
 }
 

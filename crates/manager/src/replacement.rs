@@ -92,6 +92,11 @@ impl Manager {
         })
     }
 
+    /// The nodes for whose next daemons this member is waiting.
+    pub async fn awaited_nodes(&self) -> Vec<String> {
+        self.replaced_nodes_at(self.consensus.node()).await.unwrap_or_default()
+    }
+
     /// Withdraws the announcement.
     pub fn cancel_replacement(&self) {
         self.begin_step(ReplacementStep::Cancel);

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use super::{storage_commands, views};
+use super::{membership, storage_commands, views};
 use crate::api::view::VolumeView;
 use crate::api::{ApiError, ErrorKind, Reply, Request};
 use crate::daemon::host::reply_sink::ReplySink;
@@ -39,7 +39,13 @@ pub(in crate::daemon) fn call<'a>(
 ) -> Pin<Box<dyn Future<Output = Result<Reply, ApiError>> + Send + 'a>> {
     Box::pin(async move {
         let mut reply = match request {
-            Request::Definition(_) | Request::PrepareRestore(_) | Request::ForwardBackup(_) if !caller.is_local => {
+            Request::Definition(_)
+            | Request::PrepareRestore(_)
+            | Request::ForwardBackup(_)
+            | Request::Membership(_)
+            | Request::JoinToken(_)
+                if !caller.is_local =>
+            {
                 return Err(ApiError::new(ErrorKind::Denied, "this request is accepted only on the admin socket"));
             }
             Request::Change { action, options } => {
@@ -51,6 +57,8 @@ pub(in crate::daemon) fn call<'a>(
             Request::ForwardBackup(job) => {
                 Reply::Change(Box::new(forward::take_backup(node, job, progress).await.map_err(api_error)?))
             }
+            Request::Membership(change) => Reply::Change(Box::new(membership::perform(node, caller, change).await?)),
+            Request::JoinToken(name) => Reply::JoinToken(membership::join_token(node, name).await?),
             query => views::answer(node, &query, progress).await?,
         };
         if !caller.is_local {

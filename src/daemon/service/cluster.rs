@@ -128,7 +128,7 @@ pub(in crate::daemon) async fn perform_as(
     execute_as(node, caller, arguments, out).await.map(|_| Response::done()).map_err(|failure| failure.error)
 }
 
-async fn execute_as(
+pub(super) async fn execute_as(
     node: &Node,
     caller: &Caller,
     arguments: &[String],
@@ -249,7 +249,7 @@ pub(super) async fn status(node: &Node, is_json: bool) -> Result<String, Failure
     })
 }
 
-async fn change_members(
+pub(super) async fn change_members(
     node: &Arc<Node>,
     wanted: MembershipCommand,
     arguments: &[String],
@@ -341,17 +341,25 @@ async fn create_cluster(
     joining::create_cluster(&dir, name, &founder)
         .map_err(|error| from_join_error(&error, node, "cluster init NAME"))?;
     start_supervised(node).await?;
-    let (manager, no_progress): (_, Progress) = (manager(node).await?, Arc::new(|_| {}));
-    for message in INITIAL_COMMANDS {
-        let words: Vec<String> = message.split(' ').map(str::to_owned).collect();
-        manager.perform(&words, "shimai", &no_progress).await.map_err(|error| from_admin_error(&error, &words))?;
-    }
+    finish_creation(node).await?;
     let NewMember { node, addresses, .. } = founder;
     Ok(format!(
         "{node} is the first member of cluster {name}, and is reached at {}\nto add a member, create a token with \
          `shimai cluster token`",
         format_addresses(&addresses)
     ))
+}
+
+/// Runs the initial commands that the configuration has no revision for yet, and returns whether there were any. The daemon
+/// may have died after it created the cluster.
+pub(super) async fn finish_creation(node: &Node) -> Result<bool, RequestError> {
+    let (manager, no_progress): (_, Progress) = (manager(node).await?, Arc::new(|_| {}));
+    let done = manager.consensus().latest().revisions.len();
+    for message in INITIAL_COMMANDS.iter().skip(done) {
+        let words: Vec<String> = message.split(' ').map(str::to_owned).collect();
+        manager.perform(&words, "shimai", &no_progress).await.map_err(|error| from_admin_error(&error, &words))?;
+    }
+    Ok(done < INITIAL_COMMANDS.len())
 }
 
 async fn join(node: &Arc<Node>, token: &str, kind: MemberKind, addresses: &[String]) -> Result<String, RequestError> {

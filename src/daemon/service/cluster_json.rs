@@ -37,13 +37,17 @@ impl Failure {
         Self { kind: failure.kind, error: cluster::from_admin_error(&failure.error, arguments) }
     }
 
-    /// Sends the JSON form, and returns the error that ends the reply.
-    pub(super) async fn send(self, out: &ReplySink) -> RequestError {
+    pub(super) fn api_error(&self) -> ApiError {
         let mut error = ApiError::new(self.kind, self.error.to_string());
         if let Response::Refused { exit, next, .. } | Response::Failed { exit, next, .. } = self.error.response() {
             (error.exit_code, error.next) = (u8::try_from(exit).unwrap_or(error.exit_code), next);
         }
-        send_json(&json!({ "error": error }), out).await;
+        error
+    }
+
+    /// Sends the JSON form, and returns the error that ends the reply.
+    pub(super) async fn send(self, out: &ReplySink) -> RequestError {
+        send_json(&json!({ "error": self.api_error() }), out).await;
         self.error
     }
 }

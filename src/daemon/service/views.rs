@@ -7,12 +7,13 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::cluster_watch;
 use super::storage_commands::wait_for_request;
-use crate::api::view::{HealthProblem, HealthStatus, HealthView, MemberView, PoolView, VolumeView};
+use crate::api::view::{HealthProblem, HealthStatus, HealthView, PoolView, VolumeView};
 use crate::api::{ApiError, ErrorKind, Id, OperationQuery, Reply, Request, Watch, build};
-use crate::cluster::catalog::{self, CatalogError, RequestRecord};
+use crate::cluster::catalog::{CatalogError, RequestRecord};
 use crate::cluster::report::health::HealthWarning;
-use crate::cluster::state::{ClusterState, Member, MemberKind};
+use crate::cluster::state::ClusterState;
 use crate::daemon::host::membership;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::monitoring::storage_status::{from_log, measure_pools};
@@ -23,6 +24,7 @@ use crate::daemon::storage::probe::probe;
 use crate::daemon::storage::users;
 use crate::daemon::storage::volumes::definition;
 use crate::manager::Manager;
+use crate::watch::cluster_view;
 use crate::watch::storage_query::{self, named, not_found};
 use crate::watch::storage_view::{self, api_error, operation_view};
 
@@ -43,6 +45,9 @@ pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &ReplySink)
         Request::Activity(name) => return summary::volume_activity(node, name).await.map(Reply::Activity),
         Request::Why(name) => return summary::why(node, name).await.map(Reply::Why),
         Request::Operation(query) => return operation(node, query, out).await.map_err(api_error),
+        Request::Cluster(watch) => {
+            return Ok(Reply::Cluster(Box::new(cluster_watch::next_view(node, watch.after, wait_limit(watch)).await)));
+        }
         Request::Watch(watch) => wait_for_change(node, watch).await.map_err(api_error)?,
         _ => {}
     }
@@ -53,7 +58,8 @@ pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &ReplySink)
         Request::Definition(name) => Reply::Definition(dump(&state, name).map_err(api_error)?),
         Request::Nodes(selection) => {
             let missing = |node: &str| not_found(format!("there is no node {node:?} in this cluster"), "node list");
-            Reply::Nodes(view.list(named(&members(&manager, &state), &selection.name, |it| &it.name, missing)?))
+            let members = cluster_view::members(&state, &cluster_watch::member_facts(&manager).await);
+            Reply::Nodes(view.list(named(&members, &selection.name, |it| &it.name, missing)?))
         }
         Request::Operations(selection) => {
             let records = state
@@ -87,13 +93,16 @@ async fn wait_for_change(node: &Node, watch: &Watch) -> Result<(), CatalogError>
     let (mut states, mut quorum) = (manager.consensus().state(), manager.consensus().has_quorum());
     drop(manager);
     let had_quorum = *quorum.borrow();
-    let seconds = watch.wait_seconds.unwrap_or(WATCH_SECONDS_DEFAULT).min(WATCH_SECONDS_MAX);
     tokio::select! {
         _ = states.wait_for(|state| storage_view::version(state) > after) => {}
         _ = quorum.wait_for(|has_quorum| *has_quorum != had_quorum) => {}
-        () = tokio::time::sleep(Duration::from_secs(seconds.into())) => {}
+        () = tokio::time::sleep(wait_limit(watch)) => {}
     }
     Ok(())
+}
+
+fn wait_limit(watch: &Watch) -> Duration {
+    Duration::from_secs(watch.wait_seconds.unwrap_or(WATCH_SECONDS_DEFAULT).min(WATCH_SECONDS_MAX).into())
 }
 
 async fn operation(node: &Arc<Node>, query: &OperationQuery, out: &ReplySink) -> Result<Reply, CatalogError> {
@@ -111,25 +120,6 @@ async fn operation(node: &Arc<Node>, query: &OperationQuery, out: &ReplySink) ->
 pub(super) fn request_record(state: &ClusterState, id: u64) -> Result<&RequestRecord, CatalogError> {
     let message = || format!("there is no operation {}; only the recent ones are kept", Id(id));
     state.catalog().request(id).ok_or_else(|| CatalogError::of(ErrorKind::NotFound, message()).next("operation list"))
-}
-
-fn members(manager: &Manager, state: &ClusterState) -> Vec<MemberView> {
-    let (leader, missing) = (manager.consensus().leadership().borrow().leader.clone(), manager.missing());
-    let view = |(name, member): (&String, &Member)| {
-        let configured = state.configuration().and_then(|it| it.nodes.iter().find(|node| node.name == *name));
-        let volumes = state.catalog().volumes.iter().filter(|(_, volume)| volume.host(name).is_some());
-        let is_arbiter = member.kind == MemberKind::Arbiter;
-        build!(MemberView {
-            name: name.clone(),
-            is_arbiter,
-            is_online: if is_arbiter { !missing.contains(name) } else { catalog::is_online(state, name) },
-            is_leader: leader.as_ref() == Some(name),
-            addresses: member.addresses.iter().map(ToString::to_string).collect(),
-            attributes: configured.map(|node| node.attributes.clone()).unwrap_or_default(),
-            volumes: volumes.map(|(volume, _)| volume.clone()).collect(),
-        })
-    };
-    state.members.iter().map(view).collect()
 }
 
 async fn health_view(node: &Arc<Node>) -> HealthView {

@@ -29,6 +29,7 @@ async fn call_with_timeout(
 ) -> Result<Reply, ApiError> {
     let (kind, subject) = match &call.request {
         Request::Change { action, .. } => (ErrorKind::OutcomeUnknown, action.command()),
+        Request::Membership(_) => (ErrorKind::OutcomeUnknown, "cluster"),
         Request::Operation(_) => (ErrorKind::Unfinished, "operation"),
         _ => (ErrorKind::Unavailable, "nodes"),
     };

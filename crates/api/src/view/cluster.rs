@@ -64,6 +64,8 @@ pub struct MemberView {
     pub is_online: bool,
     /// Whether the member is the Raft leader.
     pub is_leader: bool,
+    /// Whether the member has a vote.
+    pub is_voter: bool,
     /// The addresses at which the other members reach it.
     pub addresses: Vec<String>,
     /// The configured node attributes, such as `standby`.

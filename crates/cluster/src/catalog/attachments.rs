@@ -125,7 +125,7 @@ pub fn check_not_attached(
 }
 
 /// Plans `volume detach`, and returns the attachment with the request. `None` if the volume has no attachment with that node and
-/// owner, so that a late or repeated command cannot end that of the next user.
+/// owner, so that a late or repeated command cannot end that of the next user. A named node loses its record of a lost attachment.
 ///
 /// # Errors
 /// The volume does not exist.
@@ -136,10 +136,11 @@ pub fn plan_detach(
     is_forced: bool,
 ) -> Result<Option<Attachment>, CatalogError> {
     let (id, volume) = (edit.random(), edit.volume(name)?);
-    let is_meant = |it: &&mut Attachment| {
+    let is_meant = |it: &Attachment| {
         node.is_none_or(|node| it.node == node) && owner.is_none_or(|owner| it.owner.as_deref() == Some(owner))
     };
-    let Some(attachment) = volume.attachment.as_mut().filter(is_meant) else { return Ok(None) };
+    volume.lost_attachments.retain(|_, lost| node.is_none() || !is_meant(&lost.attachment));
+    let Some(attachment) = volume.attachment.as_mut().filter(|it| is_meant(it)) else { return Ok(None) };
     attachment.detach.get_or_insert(DetachRequest { id, is_forced }).is_forced |= is_forced;
     volume.failure = None;
     Ok(Some(attachment.clone()))
@@ -159,10 +160,14 @@ pub fn attachable_epoch(state: &ClusterState, name: &str) -> Option<u64> {
 /// Records the device that was created under the grant `epoch`. It has no effect after another grant, or if the attachment has ended.
 pub fn record_device(edit: &mut Edit<'_>, name: &str, id: u64, epoch: u64, device: &str) {
     let is_current = attachable_epoch(edit.state, name) == Some(epoch);
-    let attachment = edit.catalog.volumes.get_mut(name).and_then(|volume| volume.attachment.as_mut());
-    let Some(attachment) = attachment.filter(|it| is_current && it.id == id && it.device.is_none()) else { return };
+    let Some(volume) = edit.catalog.volumes.get_mut(name) else { return };
+    let Some(attachment) = volume.attachment.as_mut().filter(|it| is_current && it.id == id && it.device.is_none())
+    else {
+        return;
+    };
     attachment.device = Some(device.into());
     let node = attachment.node.clone();
+    volume.lost_attachments.retain(|other, _| *other != node && edit.state.members.contains_key(other));
     edit.event(StorageKind::VolumeAttached, name, &node, "");
 }
 
@@ -177,9 +182,13 @@ pub fn refuse_detach(edit: &mut Edit<'_>, name: &str, request: DetachRequest, re
 /// Ends the attachment `id`, whose device can no longer write. `failure` is the reason, unless an operator has asked for it.
 pub fn end_attachment(edit: &mut Edit<'_>, name: &str, id: u64, failure: Option<&str>) {
     let Some(volume) = edit.catalog.volumes.get_mut(name) else { return };
-    let Some(Attachment { node, device, .. }) = volume.attachment.take_if(|it| it.id == id) else { return };
+    let Some(ended) = volume.attachment.take_if(|it| it.id == id) else { return };
+    let Attachment { node, device, .. } = ended.clone();
     match (device, failure) {
-        (Some(_), Some(reason)) => edit.event(StorageKind::AttachmentLost, name, &node, reason),
+        (Some(_), Some(reason)) => {
+            volume.record_lost_attachment(ended, reason);
+            edit.event(StorageKind::AttachmentLost, name, &node, reason);
+        }
         (Some(_), None) => edit.event(StorageKind::VolumeDetached, name, &node, ""),
         (None, Some(reason)) => volume.failure = Some(Failure { operation: id, reason: reason.into() }),
         (None, None) => {}

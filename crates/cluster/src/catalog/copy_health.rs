@@ -3,7 +3,7 @@
 //! That set is not enough to justify deleting the other disk. A copy stays in it while the space of a grow is resynced,
 //! and nothing removes a copy whose disk is lost while the volume has no Primary.
 
-use super::{Volume, copy_set, holder, is_in_sync, is_online};
+use super::{Volume, copy_set, holder, is_asynchronous, is_in_sync, is_online};
 use crate::state::ClusterState;
 use crate::state::storage::{StorageProblem, StorageReport};
 
@@ -41,6 +41,15 @@ pub(super) fn good_copies<'a>(state: &ClusterState, name: &str, volume: &'a Volu
 pub(super) fn can_spare(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> bool {
     let good = good_copies(state, name, volume);
     copy_set(state, name).is_none_or(|set| !good.contains(&node) || good.len() > set.minimum(set.site))
+}
+
+/// The nodes of which none can stop without leaving a volume with fewer good synchronous copies than its minimum.
+#[must_use]
+pub fn needed_copies<'a>(state: &ClusterState, name: &str, volume: &'a Volume) -> Vec<&'a str> {
+    let mut good = good_copies(state, name, volume);
+    good.retain(|node| !is_asynchronous(state, name, node));
+    let minimum = copy_set(state, name).map_or(1, |set| set.minimum(set.site));
+    if good.len() <= minimum { good } else { Vec::new() }
 }
 
 /// Whether a copy other than the one on `node` is in sync, running and UpToDate, so that it could serve alone.

@@ -68,7 +68,7 @@ pub use change_copies::{
 pub use command::{
     NewCopy, NewVolume, PoolCommand, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
 };
-pub use copy_health::has_lost_disk;
+pub use copy_health::{has_lost_disk, needed_copies};
 pub use copy_set::{
     QUORUM_OPTIONS, check_quorum_options, is_filled, is_leaving, is_multi_copy_option, serving_site, site_sizes,
 };

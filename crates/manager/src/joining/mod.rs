@@ -65,6 +65,12 @@ pub struct NewMember {
     pub addresses: Vec<SocketAddr>,
 }
 
+/// The fingerprint of the authority of the cluster whose member has the directory `dir`.
+#[must_use]
+pub fn cluster_identity(dir: &Path) -> Option<String> {
+    Identity::read(dir).ok().map(|identity| identity.cluster())
+}
+
 /// The reason why a node has not become a member. It may retry.
 #[derive(Debug, Error)]
 pub enum JoinError {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{holder, is_online};
+use super::{Volume, holder, is_online};
 use crate::state::ClusterState;
 use crate::state::history::SHUTDOWN_ATTRIBUTE;
 use crate::state::storage::StorageEvent;
@@ -29,6 +29,26 @@ pub struct Attachment {
     /// The `volume detach` that the node has yet to carry out or refuse.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detach: Option<DetachRequest>,
+}
+
+/// An attachment whose device has failed without a request to detach it. Its user may not know that yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LostAttachment {
+    /// The attachment as it was.
+    pub attachment: Attachment,
+    /// Why it has ended.
+    pub reason: String,
+}
+
+impl Volume {
+    /// Records the failure of an attachment that the caller has taken out of the volume.
+    pub(crate) fn record_lost_attachment(&mut self, attachment: Attachment, reason: &str) {
+        if attachment.detach.is_none() {
+            self.lost_attachments.insert(attachment.node.clone(), LostAttachment { attachment, reason: reason.into() });
+        }
+    }
 }
 
 /// The request to a node to remove the device of its attachment.
@@ -67,11 +87,12 @@ pub(in crate::state) fn end_at_foreign_grant(state: &mut ClusterState, name: &st
     let catalog = state.grants.catalog_mut();
     // A transaction that was proposed before this grant would restore the attachment, or record a device that has failed.
     catalog.version += u64::from(!Mutant::LateEntryRestoresAttachment.active());
-    let ended = catalog.volumes.get_mut(name).and_then(|it| it.attachment.take_if(|it| it.device.is_some()));
-    if let Some(Attachment { node, since, .. }) = ended {
+    let Some(volume) = catalog.volumes.get_mut(name) else { return };
+    if let Some(ended) = volume.attachment.take_if(|it| it.device.is_some()) {
+        let (node, since, reason) = (ended.node.clone(), ended.since, format!("{grantee} has taken over"));
+        volume.record_lost_attachment(ended, &reason);
         // A grant has no time. The event that has caused it is normally the latest.
         let at = state.timeline.after(0).next_back().map_or(since, |event| event.at);
-        let reason = format!("{grantee} has taken over");
         state.timeline.add_storage(&StorageEvent::new(StorageKind::AttachmentLost, at, name, &node, &reason));
     }
 }

@@ -12,7 +12,7 @@ pub(crate) mod transaction;
 mod types;
 
 pub(super) use attachment::end_at_foreign_grant;
-pub use attachment::{Attachment, DetachRequest, attachment, pinned_node};
+pub use attachment::{Attachment, DetachRequest, LostAttachment, attachment, pinned_node};
 pub use checksums::CHECKSUM_DISK_OPTION;
 pub use error::{CatalogError, check_name};
 pub use export::{EXPORT_PORT, VolumeExport};

@@ -165,6 +165,9 @@ pub struct Volume {
     /// The block device for which the volume is reserved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub attachment: Option<super::Attachment>,
+    /// The last failed attachment of each node, until the volume is detached from that node or attached there again.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub lost_attachments: BTreeMap<String, super::LostAttachment>,
     /// How long a node may be offline before the leader replaces its copy. `None` means no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rebuild_after_seconds: Option<u64>,

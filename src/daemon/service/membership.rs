@@ -1,0 +1,92 @@
+//! Handles the API's changes of the members, with the code of the cluster commands.
+
+use std::sync::Arc;
+
+use super::cluster::{change_members, execute_as, running_manager};
+use super::cluster_json::Failure;
+use super::{Caller, cluster_recovery};
+use crate::api::membership::{InitCluster, JoinCluster, RemoveNode, SetAttributes};
+use crate::api::{ApiError, Change, ErrorKind, Membership, build};
+use crate::cluster::commands::{self, MembershipCommand, RecoveryCommand};
+use crate::daemon::host::error::RequestError;
+use crate::daemon::host::membership::cluster_error;
+use crate::daemon::host::reply_sink::ReplySink;
+use crate::daemon::node::Node;
+use crate::io::task::spawn;
+
+/// Performs the change to its end, even if the client disconnects.
+pub(super) async fn perform(node: &Arc<Node>, caller: &Caller, request: Membership) -> Result<Change, ApiError> {
+    let (node, caller) = (Arc::clone(node), caller.clone());
+    let task = spawn(async move { change(&node, &caller, request).await });
+    let result = task.await.unwrap_or_else(|_| Err(RequestError::Interrupted.into()));
+    result.map(|changed| build!(Change { changed })).map_err(|failure| failure.api_error())
+}
+
+/// Creates a token for the node `name`.
+pub(super) async fn join_token(node: &Node, name: String) -> Result<String, ApiError> {
+    let manager = running_manager(node).await.map_err(|failure| failure.api_error())?;
+    manager.invite(Some(name)).map_err(|error| Failure::of(error, &[]).api_error())
+}
+
+/// Returns whether anything has changed.
+async fn change(node: &Arc<Node>, caller: &Caller, request: Membership) -> Result<bool, Failure> {
+    match request {
+        Membership::Init(InitCluster { name, addresses, .. }) => {
+            check_word(&name)?;
+            let addresses = addresses.into_iter().flat_map(|address| ["--address".to_owned(), address]);
+            let arguments: Vec<String> = ["cluster".into(), "init".into(), name].into_iter().chain(addresses).collect();
+            let wanted = super::cluster::membership_command(&arguments)?.ok_or_else(unsupported)?;
+            let is_changed = change_once(node, wanted).await?;
+            // The state of a member that is still catching up can lack revisions too.
+            let state = node.try_manager().and_then(|manager| manager.current_state());
+            let is_alone = state.is_some_and(|state| state.members.len() == 1);
+            Ok(is_changed || is_alone && super::cluster::finish_creation(node).await?)
+        }
+        Membership::Join(JoinCluster { token, addresses, .. }) => {
+            change_once(node, MembershipCommand::Join { token: Some(token), is_arbiter: false, addresses }).await
+        }
+        Membership::Remove(RemoveNode { node: name, force, .. }) => {
+            change_once(node, MembershipCommand::Leave { node: name, is_forced: force }).await
+        }
+        Membership::Readdress(request) => {
+            let moves =
+                request.addresses.iter().flat_map(|(name, all)| all.iter().map(|it| (name.clone(), it.clone())));
+            let command = RecoveryCommand::Readdress(moves.collect());
+            Ok(cluster_recovery::perform(node, command).await?.is_changed)
+        }
+        Membership::SetAttributes(SetAttributes { node: name, attributes, .. }) => {
+            attributes.keys().chain([&name]).try_for_each(|word| check_word(word))?;
+            let mut arguments = vec!["node".into(), "attribute".into(), name];
+            arguments.extend(attributes.iter().map(|(name, value)| format!("{name}={value}")));
+            run_command(node, caller, &arguments).await
+        }
+        Membership::SetVoters(count) => {
+            let count = count.map_or_else(|| "all".to_owned(), |count| count.to_string());
+            run_command(node, caller, &["quorum".into(), "voters".into(), count]).await
+        }
+        _ => Err(unsupported()),
+    }
+}
+
+/// Changes the members unless they are as wanted. A repetition waits for the first request.
+async fn change_once(node: &Arc<Node>, wanted: MembershipCommand) -> Result<bool, Failure> {
+    let _turn = node.recovery.commands.lock().await;
+    Ok(change_members(node, wanted, &[commands::IF_NOT_EXISTS.into()]).await?.is_changed)
+}
+
+async fn run_command(node: &Node, caller: &Caller, arguments: &[String]) -> Result<bool, Failure> {
+    Ok(execute_as(node, caller, arguments, &Arc::new(ReplySink::discarding())).await?.is_changed)
+}
+
+/// Refuses a name that the command language would read as an option or as a pair.
+fn check_word(name: &str) -> Result<(), RequestError> {
+    if name.is_empty() || name.starts_with('-') || name.contains('=') {
+        let message = format!("invalid name {name:?}: it must not be empty, start with - or contain =");
+        return Err(RequestError::Cluster { message, is_usage: true, next: None });
+    }
+    Ok(())
+}
+
+fn unsupported() -> Failure {
+    Failure { kind: ErrorKind::Unsupported, error: cluster_error("this version does not support the request".into()) }
+}
