@@ -130,6 +130,7 @@ pub(crate) fn volume_view(state: &ClusterState, name: &str, volume: &Volume) -> 
         moving_to,
         mount: volume.mount.as_ref().map(|mount| mount.directory.clone()),
         vip: volume.vip.clone(),
+        awaits_format: volume.awaits_format,
         attachment: volume.attachment.clone().map(attachment_view),
         options: volume.options.iter().map(masked).chain(rebuild_after).chain(network_writes).collect(),
         snapshots: snapshots.into_iter().map(|(own, snapshot)| snapshot_view(name, own, snapshot)).collect(),
@@ -171,10 +172,11 @@ fn volume_state(
 ) -> VolumeState {
     let mount = volume.mount.as_ref().map(|mount| mount.state);
     match volume.operation.as_ref().map(|operation| &operation.kind) {
+        _ if volume.has_only_snapshots => VolumeState::SnapshotsOnly,
         Some(OperationKind::Create) => VolumeState::Creating,
         Some(OperationKind::Grow) => VolumeState::Growing,
         Some(OperationKind::Rollback { .. }) => VolumeState::RollingBack,
-        Some(OperationKind::Delete { .. }) => VolumeState::Deleting,
+        Some(OperationKind::Delete { .. } | OperationKind::DeleteData) => VolumeState::Deleting,
         Some(OperationKind::AddCopy) => VolumeState::AddingCopy,
         Some(OperationKind::RemoveCopy) => VolumeState::RemovingCopy,
         Some(OperationKind::Convert) => VolumeState::Converting,

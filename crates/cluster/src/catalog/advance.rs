@@ -13,6 +13,7 @@ use super::absent_hosts::{check_enough_take_part, check_record_can_restart, defe
 use super::advance_copies::{advance_add, advance_remove, commit_convert};
 use super::copy_health::{can_spare, has_other_good_copy, is_checked};
 use super::copy_set::{last_forced_epoch, seed, single_site};
+use super::kept_snapshots::commit_delete_data;
 use super::users::{objection, replace_contents};
 use super::{
     Backlog, Edit, Failure, GrantChange, MountState, OldData, Operation, OperationKind, Progress, Snapshot,
@@ -54,7 +55,7 @@ fn advance_operation(edit: &mut Edit<'_>, name: &str, volume: Volume, operation:
         return undo(edit, name, node, &format!("{node} went offline"));
     }
     let changes_rules = operation.kind == OperationKind::Convert || operation.kind.adds_host() && !volume.is_multi_copy;
-    if (changes_rules || matches!(operation.kind, OperationKind::Rollback { .. }))
+    if (changes_rules || operation.kind.replaces_data())
         && let Err(error) = check_record_can_restart(state, name, &volume, &operation)
     {
         return undo(edit, name, &node_list(&volume), &error.message);
@@ -65,6 +66,7 @@ fn advance_operation(edit: &mut Edit<'_>, name: &str, volume: Volume, operation:
         OperationKind::AddCopy | OperationKind::ReplaceCopy => advance_add(edit, name, volume, &operation),
         _ if !operation.has_reached(Stage::Stopped) => {}
         OperationKind::Convert => commit_convert(edit, name, volume, &operation),
+        OperationKind::DeleteData => commit_delete_data(edit, name, volume, &operation),
         OperationKind::Create => commit_create(edit, name, volume, &operation),
         OperationKind::Rollback { snapshot, saved_as } => {
             commit_rollback(edit, name, volume, &operation, (&snapshot, saved_as))
@@ -91,7 +93,7 @@ pub(super) fn undo(edit: &mut Edit<'_>, name: &str, node: &str, reason: &str) {
 }
 
 /// The copies that an operation has built.
-fn new_copies(
+pub(super) fn new_copies(
     state: &ClusterState,
     name: &str,
     volume: &Volume,
@@ -124,7 +126,13 @@ pub(super) fn new_copy(
 }
 
 /// Makes the disks that were built with data the in-sync set, so that the ordinary grant promotes one of them.
-fn seed_grant(edit: &mut Edit<'_>, name: &str, volume: &Volume, operation: &Operation, set: Option<CopySet>) {
+pub(super) fn seed_grant(
+    edit: &mut Edit<'_>,
+    name: &str,
+    volume: &Volume,
+    operation: &Operation,
+    set: Option<CopySet>,
+) {
     let built = operation.nodes.iter().filter(|(_, it)| it.new_disk.is_some() && it.source != Source::Peer);
     seed(edit, name, volume, (built.map(|(node, _)| node.clone()).collect(), operation.generation), set);
 }
@@ -191,6 +199,7 @@ fn commit_rollback(
         at: edit.now,
         size: volume.size,
         state: SnapshotState::Taken,
+        awaits_format: volume.awaits_format,
         ..Snapshot::default()
     };
     defer_restart(edit, name, &mut volume, operation, OldData::BeforeRollback);
@@ -206,6 +215,7 @@ fn commit_rollback(
     }
     (volume.size, volume.needs_resize) = (operation.size, false);
     volume.restore = None;
+    volume.awaits_format = volume.snapshots.get(snapshot).is_some_and(|it| it.awaits_format);
     replace_contents(edit, &mut volume);
     let set = copy_set(edit.state, name).cloned();
     seed_grant(edit, name, &volume, operation, set);

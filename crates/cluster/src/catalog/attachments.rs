@@ -171,6 +171,20 @@ pub fn record_device(edit: &mut Edit<'_>, name: &str, id: u64, epoch: u64, devic
     edit.event(StorageKind::VolumeAttached, name, &node, "");
 }
 
+/// Records that the user of the attachment `id` has formatted the volume.
+///
+/// # Errors
+/// The attachment has ended, so another user may be formatting the volume.
+pub fn record_formatted(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<(), CatalogError> {
+    let volume = edit.volume(name)?;
+    if volume.attachment.as_ref().is_none_or(|it| it.id != id) {
+        let message = format!("cannot record that {name} is formatted: the attachment has ended in the meantime");
+        return Err(CatalogError::new(message).next(format!("volume attach {name}")));
+    }
+    volume.awaits_format = false;
+    Ok(())
+}
+
 /// Records that the node keeps its device, unless the request has changed since.
 pub fn refuse_detach(edit: &mut Edit<'_>, name: &str, request: DetachRequest, reason: &str) {
     let Some(volume) = edit.catalog.volumes.get_mut(name) else { return };

@@ -251,11 +251,7 @@ pub fn plan_delete(edit: &mut Edit<'_>, name: &str, keeps_disks: bool) -> Result
     if let Some(operation) = volume.operation.as_ref().filter(|it| it.kind == OperationKind::Delete { keeps_disks }) {
         return Ok(Some(operation.id));
     }
-    let users = resources::foreign_users(&edit.configuration(), name, &volume);
-    if !users.is_empty() {
-        let message = format!("cannot delete {name}: it is in use by the cluster resources {}", users.join(", "));
-        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("resource delete {}", users.join(" "))));
-    }
+    check_no_foreign_users(edit, name, &volume)?;
     if let Some(clone) = volume.snapshots.values().filter_map(|it| edit.catalog.reader_of(it)).find(|it| *it != name) {
         let message = format!("cannot delete {name}: its clone {clone} is still being built");
         return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("volume show {clone}")));
@@ -273,6 +269,15 @@ pub fn plan_delete(edit: &mut Edit<'_>, name: &str, keeps_disks: bool) -> Result
     let id = begin(edit, name, operation)?;
     advance(edit);
     Ok(Some(id))
+}
+
+pub(super) fn check_no_foreign_users(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    let users = resources::foreign_users(&edit.configuration(), name, volume);
+    if !users.is_empty() {
+        let message = format!("cannot delete {name}: it is in use by the cluster resources {}", users.join(", "));
+        return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("resource delete {}", users.join(" "))));
+    }
+    Ok(())
 }
 
 /// Adds a volume whose copies exist already and which is a cluster resource. Fills in its ids and member numbers.
@@ -315,7 +320,7 @@ pub fn record_adoption(edit: &mut Edit<'_>, name: &str, mut volume: Volume) -> R
 }
 
 /// The plan for a new disk that takes the place of `copy`.
-fn successor(edit: &mut Edit<'_>, name: &str, pool: &str, copy: &VolumeCopy, source: Source) -> Progress {
+pub(super) fn successor(edit: &mut Edit<'_>, name: &str, pool: &str, copy: &VolumeCopy, source: Source) -> Progress {
     Progress {
         new_disk: Some(edit.new_disk(name, pool)),
         source,

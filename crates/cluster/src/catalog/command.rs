@@ -73,6 +73,12 @@ pub struct NewVolume {
     /// The node that restores a backup into the volume, and therefore needs a copy.
     #[serde(skip)]
     pub restoring_node: Option<String>,
+    /// A node that gets a copy if it can take one.
+    #[serde(skip)]
+    pub preferred_node: Option<String>,
+    /// Whether the caller formats the volume later, and records that.
+    #[serde(skip)]
+    pub awaits_format: bool,
     /// The number of copies. `None` means one on each of `nodes`, or two.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copies: Option<usize>,

@@ -133,13 +133,15 @@ pub fn plan_create(
         Origin::Snapshot { volume, snapshot } => Some(finished_snapshot(&edit.catalog, volume, snapshot)?.clone()),
     };
     let nodes = choose_nodes(edit, request, &volume, snapshot.as_ref(), offers)?;
+    volume.awaits_format =
+        volume.mount.is_none() && snapshot.as_ref().map_or(request.awaits_format, |it| it.awaits_format);
     let slot = free_slot(&edit.catalog, offers)?;
     let online = || nodes.iter().filter(|node| is_online(edit.state, node));
     let are_equal = online().all(|node| offers.get(node).is_some_and(|offer| offer.usage.reads_zeroes));
     let is_remote = |snapshot: &&Snapshot| !online().any(|node| snapshot.parts.contains_key(node));
     let remote = snapshot.as_ref().filter(is_remote).map(|it| remote_source(edit.state, it)).transpose()?;
     let is_larger = snapshot.as_ref().is_some_and(|snapshot| snapshot.size < volume.size);
-    if nodes.len() == 1 || remote.is_some() || is_larger || volume.has_safety_level_option() {
+    if nodes.len() == 1 || remote.is_some() || is_larger || volume.awaits_format || volume.has_safety_level_option() {
         edit.require_safety_level();
     } else if volume.is_multi_copy || volume.rebuild_after_seconds.is_some() {
         edit.require_copies_level();
@@ -200,6 +202,7 @@ pub(super) fn new_operation(edit: &mut Edit<'_>, kind: OperationKind, size: u64)
 /// The name is invalid or taken, or there are too many volumes.
 pub fn check_unused_name(catalog: &Catalog, name: &str) -> Result<(), CatalogError> {
     check_name("volume", name)?;
+    super::kept_snapshots::check_has_data(catalog, name).map_err(|error| error.with_kind(ErrorKind::Conflict))?;
     if catalog.volumes.contains_key(name) {
         return Err(CatalogError::of(ErrorKind::Exists, format!("the volume {name} exists already"))
             .next(format!("volume show {name}")));

@@ -144,9 +144,9 @@ pub(super) fn schedules_mut(volume: &mut Volume) -> impl Iterator<Item = &mut su
 }
 
 fn snapshot_role(name: &str, snapshot: &Snapshot) -> DiskRole {
-    let (parts, incoming, missing, key) = Default::default();
+    let (parts, incoming, missing, key, for_clone) = Default::default();
     DiskRole::Snapshot {
         name: name.into(),
-        record: Box::new(Snapshot { parts, incoming, missing, key, ..snapshot.clone() }),
+        record: Box::new(Snapshot { parts, incoming, missing, key, for_clone, ..snapshot.clone() }),
     }
 }

@@ -19,6 +19,7 @@ mod advance_copies;
 mod attachments;
 mod change;
 mod change_copies;
+mod clone_snapshots;
 mod command;
 mod copy_health;
 mod copy_set;
@@ -29,6 +30,7 @@ mod exports;
 mod goals;
 mod import;
 mod in_place;
+mod kept_snapshots;
 mod labels;
 mod moves;
 mod node_choice;
@@ -58,13 +60,14 @@ pub use advance::advance;
 pub use advance_copies::{advance_copies, has_due_copy_changes};
 pub use attachments::{
     advance_attachments, attachable_epoch, check_not_attached, end_attachment, has_due_attachment_changes, plan_attach,
-    plan_detach, record_device, refuse_detach,
+    plan_detach, record_device, record_formatted, refuse_detach,
 };
 pub use change::{plan_delete, plan_grow, plan_replace, plan_rollback, record_adoption};
 pub use change_copies::{
     check_site_is_known, choose_replacement, copy_pool, plan_add_copy, plan_convert, plan_convert_to_multi_copy,
     plan_move_site, plan_remove_copy,
 };
+pub use clone_snapshots::{delete_spent_clone_snapshots, request_clone_snapshot, spent_clone_snapshots};
 pub use command::{
     NewCopy, NewVolume, PoolCommand, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
 };
@@ -81,6 +84,7 @@ pub use goals::{
 };
 pub use import::{Import, record_import};
 pub use in_place::{has_dependent_services, in_place_operation, may_stop_in_place, stop_services_for, undo_in_place};
+pub use kept_snapshots::{delete_emptied_volumes, emptied_volumes, plan_delete_data};
 pub use labels::change_labels;
 pub use moves::{check_copies_agree, move_objection, plan_move};
 pub use node_choice::crowded_zone;

@@ -1,6 +1,6 @@
 //! Chooses the nodes for the copies of a new volume, and for a copy that moves.
 //!
-//! In this order, it prefers online nodes, the zones with the fewest copies of the volume, nodes that have the snapshot of a
+//! In this order, it prefers online nodes, the caller's node, the zones with the fewest copies of the volume, nodes that have the snapshot of a
 //! clone, the most free space, and the fewest volumes. All nodes without a zone count as one zone.
 
 use std::cmp::Reverse;
@@ -145,6 +145,11 @@ pub(super) fn choose_nodes(
     }
     for node in &nodes {
         free_space(edit, &candidates.configuration, (&volume.pool, node), volume.stored_bytes(volume.size), offers)?;
+    }
+    let preferred =
+        candidates.nodes.iter().find(|it| !it.is_offline && request.preferred_node.as_ref() == Some(&it.node));
+    if let Some(preferred) = preferred.filter(|it| nodes.len() < copies && !nodes.contains(&it.node)) {
+        nodes.push(preferred.node.clone());
     }
     while nodes.len() < copies {
         let best = candidates.best(&nodes);

@@ -88,6 +88,7 @@ pub fn begin_restore(edit: &mut Edit<'_>, name: &str, node: &str, backup: &str) 
         return Err(CatalogError::busy(name, operation.kind.command()));
     }
     check_not_attached(edit.state, name, |_| true)?;
+    super::kept_snapshots::check_has_data(&edit.catalog, name)?;
     if !edit.has_safety_level() {
         return Ok(None);
     }
@@ -97,6 +98,7 @@ pub fn begin_restore(edit: &mut Edit<'_>, name: &str, node: &str, backup: &str) 
     cancel_scheduled_snapshot(edit, name);
     let (id, volume) = (edit.random(), edit.volume(name)?);
     check_snapshots_are_finished(name, volume)?;
+    volume.awaits_format = false;
     let earlier = volume.restore.take().filter(|it| it.stage != RestoreStage::Saving);
     let stage = if earlier.is_some() { RestoreStage::Writing } else { RestoreStage::Saving };
     volume.restore =

@@ -4,7 +4,7 @@ use super::CatalogError;
 pub use shimai_model::units::format_size;
 use shimai_model::units::{BLOCK_BYTES, SIZE_UNITS};
 
-const SIZE_MIN: u64 = 1 << 20;
+pub(super) const SIZE_MIN: u64 = 1 << 20;
 
 /// The largest volume size in bytes, which is DRBD's limit.
 const SIZE_MAX: u64 = 1 << 50;

@@ -44,6 +44,7 @@ pub fn request_snapshot(
     is_scheduled: bool,
 ) -> Result<u64, CatalogError> {
     check_name("snapshot", name)?;
+    super::kept_snapshots::check_has_data(&edit.catalog, volume)?;
     // A pair can get more copies later.
     let is_reserved = |node: &str| copy_set(edit.state, volume).is_some() || edit.state.members.contains_key(node);
     if name.strip_prefix(RESYNC_PREFIX).is_some_and(is_reserved) {
@@ -127,13 +128,14 @@ pub fn begin_snapshot(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str) ->
 /// Records the outcome of the capture that `node` has coordinated, and discards the parts that are not of its instant.
 pub fn record_capture(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str, outcome: &Result<Capture, String>) {
     let (epoch, now) = (held_epoch(edit.state, volume, node), edit.now);
+    let awaits_format = edit.catalog.volumes.get(volume).is_some_and(|it| it.awaits_format);
     let Some((_, snapshot)) = find(edit, volume, id) else { return };
     if !matches!(&snapshot.state, SnapshotState::Taking { node: coordinator, .. } if coordinator == node) {
         return;
     }
     match outcome {
         Ok(capture) if epoch == Some(capture.epoch) => {
-            (snapshot.state, snapshot.at) = (SnapshotState::Taken, now);
+            (snapshot.state, snapshot.at, snapshot.awaits_format) = (SnapshotState::Taken, now, awaits_format);
             (snapshot.was_frozen, snapshot.pause_micros) = (capture.was_frozen, capture.pause_micros);
             for (node, reason) in &capture.failures {
                 discard_part(edit, volume, id, node, reason);

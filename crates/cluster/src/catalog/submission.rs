@@ -46,6 +46,8 @@ pub struct Submission {
     pub expected_volume: Option<(String, u64)>,
     /// A volume, its snapshot, and the id that the snapshot must have.
     pub expected_snapshot: Option<(String, String, u64)>,
+    /// Whether a volume that has only snapshots counts as not found.
+    pub needs_data: bool,
     /// Whether to refuse the request if a member is too old to record it.
     pub needs_record: bool,
     /// The member that has received it over the network. The timeline then names the caller.
@@ -105,7 +107,7 @@ impl Submission {
         CatalogError::of(ErrorKind::Conflict, message).next("operation list")
     }
 
-    /// Checks the expected ids.
+    /// Checks the expected ids, and that the volume has not been deleted.
     ///
     /// # Errors
     /// No object has the name and the id.
@@ -119,6 +121,9 @@ impl Submission {
                 Err(CatalogError::of(ErrorKind::NotFound, message).next("timeline"))
             }
         };
+        if let Some(name) = self.record.volume.as_ref().filter(|_| self.needs_data) {
+            super::kept_snapshots::check_has_data(catalog, name)?;
+        }
         if let Some((name, id)) = &self.expected_volume {
             compare(name, catalog.volume(name)?.id, *id)?;
         }

@@ -138,6 +138,7 @@ impl Survivor {
         let (disk, set) = (self.disk_of(&volume).unwrap_or_default(), self.copy_set(edit.state, name));
         // A client with a cache may have seen newer data, and the others may have formatted and used the volume.
         (volume.contents_id, volume.attachment, volume.clients) = (Some(edit.random()), None, Vec::new());
+        volume.awaits_format = false;
         volume.mount.take_if(|mount| mount.state == MountState::Unformatted);
         if let Some(own) = volume.copies.get_mut(&self.node) {
             // The data from before a missed rollback may be all that is left, and may be larger.

@@ -60,7 +60,7 @@ fn ban_reason(state: &ClusterState, service: &str, volume: &Volume, node: &str) 
     let stopping = volume.operation.as_ref().filter(|it| it.stops_on(node) && !(it.is_in_place && is_running()));
     match stopping.map(|operation| &operation.kind) {
         Some(OperationKind::Rollback { .. }) => Some("is-being-rolled-back"),
-        Some(OperationKind::Delete { .. }) => Some("is-being-deleted"),
+        Some(OperationKind::Delete { .. } | OperationKind::DeleteData) => Some("is-being-deleted"),
         Some(OperationKind::AddCopy | OperationKind::ReplaceCopy) => Some("restarts-for-a-new-copy"),
         Some(OperationKind::RemoveCopy) => Some("is-being-removed"),
         Some(OperationKind::Convert) => Some("is-being-converted"),

@@ -11,6 +11,7 @@
 
 mod attachment;
 mod checksums;
+mod clone;
 mod context;
 mod copies;
 mod evacuation;
@@ -67,6 +68,9 @@ async fn dispatch(context: &Arc<Context>, state: Arc<ClusterState>, action: &Act
     match action {
         Action::CreatePool(request) => to_the_end(pool::create(Arc::clone(context), request.clone())).await,
         Action::DeletePool(request) => to_the_end(pool::delete(Arc::clone(context), request.name.clone())).await,
+        Action::CreateVolume(request) if request.source_volume.is_some() => {
+            to_the_end(clone::of_volume(Arc::clone(context), state, request.clone())).await
+        }
         Action::ExportVolume(request) => export::export(context, &state, request).await,
         Action::UnexportVolume(request) => export::unexport(context, request).await,
         Action::CreateSnapshot(request) => snapshot::create(context, request).await,

@@ -36,7 +36,8 @@ pub(super) fn submission(
         Action::CreateVolume(CreateVolume { source: Some(SnapshotName { volume, snapshot, .. }), .. })
         | Action::DeleteSnapshot(DeleteSnapshot { volume, snapshot, .. })
         | Action::Rollback(Rollback { volume, snapshot, .. }) => (Some(volume.as_str()), Some(snapshot.as_str())),
-        Action::CreateVolume(_) | Action::AdoptVolume(_) | Action::ImportVolume(_) => (None, None),
+        Action::CreateVolume(request) => (request.source_volume.as_deref(), None),
+        Action::AdoptVolume(_) | Action::ImportVolume(_) => (None, None),
         _ => (action.volume(), None),
     };
     if options.volume_id.is_some() && volume.is_none() || options.snapshot_id.is_some() && snapshot.is_none() {
@@ -55,13 +56,31 @@ pub(super) fn submission(
         target,
         expected_volume: volume.zip(options.volume_id).map(|(name, id)| (name.into(), id.0)),
         expected_snapshot: snapshot.map(|((volume, name), id)| (volume.into(), name.into(), id.0)),
+        needs_data: needs_data(action),
         needs_record: options.no_wait,
         received_by: (!caller.is_local).then(|| node.name().to_owned()),
     }))
 }
 
+fn needs_data(action: &Action) -> bool {
+    use Action as A;
+    matches!(
+        action,
+        A::SetVolume(_)
+            | A::GrowVolume(_)
+            | A::ExportVolume(_)
+            | A::AttachVolume(_)
+            | A::Rollback(_)
+            | A::SetSchedule(_)
+    )
+}
+
 /// The digest is stored, so it must not change between releases.
 fn digest(action: &Action, options: &ChangeOptions) -> String {
+    let mut action = action.clone();
+    if let Action::CreateVolume(request) = &mut action {
+        request.preferred_node = None;
+    }
     let json = serde_json::to_vec(&(action, options.volume_id, options.snapshot_id)).expect("all keys are text");
     format!("{:032x}", Sha256::digest(json).iter().take(16).fold(0, |sum, byte| sum << 8 | u128::from(*byte)))
 }
@@ -166,7 +185,10 @@ fn accept_existing(
         }
         _ => (false, false),
     };
-    let is_deleted = volume.operation.as_ref().is_some_and(|it| matches!(it.kind, OperationKind::Delete { .. }));
+    let is_deleted = volume
+        .operation
+        .as_ref()
+        .is_some_and(|it| matches!(it.kind, OperationKind::Delete { .. } | OperationKind::DeleteData));
     if is_deleted || is_leaving || is_unfinished && running.is_none() {
         let message = format!("another command is changing {name}; try again when that has finished");
         return Err(CatalogError::of(ErrorKind::Busy, message).next(format!("volume show {name}")));

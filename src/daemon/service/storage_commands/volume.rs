@@ -8,7 +8,7 @@ use super::context::Context;
 use super::services;
 use super::wait::{Waiter, pending_removal};
 use super::warnings::{PlacementCheck, warn_of_absent_copies, warn_of_ignored_options, warn_of_shared_zone};
-use crate::api::action::{CreateVolume, SetVolume};
+use crate::api::action::{CreateVolume, DeleteVolume, SetVolume};
 use crate::api::{Action, ErrorKind, Note, Warning};
 use crate::cluster::catalog::{
     self, CatalogError, Edit, Goal, MountState, NewVolume, NodeOffers, OperationKind, Origin, Source, Volume,
@@ -35,7 +35,7 @@ pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action:
         Action::CreateVolume(request) => run.create(request).await?,
         Action::SetVolume(request) => run.set(request).await?,
         Action::GrowVolume(request) => run.grow(request.size).await?,
-        Action::DeleteVolume(request) => run.delete(request.keep_disks, request.force).await?,
+        Action::DeleteVolume(request) => run.delete(request).await?,
         Action::ReplaceDisk(request) => run.replace_disk(&request.node, request.pool.as_deref()).await?,
         Action::Rollback(request) => run.roll_back(&request.snapshot, request.force).await?,
         Action::AddCopy(request) => run.add_copy(&released::new_copy(request)).await?,
@@ -108,6 +108,8 @@ impl<'a> Run<'a> {
         };
         let mut request = released::new_volume(wanted);
         request.restoring_node = wanted.awaits_restore.then(|| self.waiter.node.name().to_owned());
+        request.preferred_node.clone_from(&wanted.preferred_node);
+        request.awaits_format = wanted.awaits_format;
         let without_growth = self.choose_file_system(&mut request, origin).await;
         let request = &request;
         // A clone has the options of its source.
@@ -239,6 +241,7 @@ impl<'a> Run<'a> {
         let (name, options) = (self.waiter.name, &Vec::from_iter(request.options.clone()));
         let change = |edit: &mut Edit<'_>| {
             catalog::change_labels(edit, name, None, &request.labels)?;
+            request.formatted_by.map_or(Ok(()), |id| catalog::record_formatted(edit, name, id.0))?;
             let sites = catalog::copy_set(edit.state, name).map(catalog::site_sizes).unwrap_or_default();
             let volume = edit.volume(name)?;
             let had_checksums = volume.has_checksums();
@@ -374,15 +377,25 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    async fn delete(&self, keeps_disks: bool, is_forced: bool) -> Outcome {
+    async fn delete(&self, request: &DeleteVolume) -> Outcome {
+        let (keeps_disks, is_forced) = (request.keep_disks, request.force);
         let (name, before) = (self.waiter.name, &self.waiter.before);
-        // A cluster resource that depends on the volume is a better explanation than its processes.
-        catalog::plan_delete(&mut Edit::new(before, Timestamp::default(), 0), name, keeps_disks)?;
-        let volume = before.catalog().volume(name)?;
-        self.check_users(users::Action::Delete, is_forced).await?;
-        let plan = |edit: &mut Edit<'_>| {
-            self.plan_checked(edit, is_forced, |edit| catalog::plan_delete(edit, name, keeps_disks))
+        let plan_delete = |edit: &mut Edit<'_>| match request.keep_snapshots {
+            true if keeps_disks => {
+                Err(CatalogError::usage("a delete keeps either the disks or the snapshots, not both"))
+            }
+            true => catalog::plan_delete_data(edit, name),
+            false => catalog::plan_delete(edit, name, keeps_disks),
         };
+        // A cluster resource that depends on the volume is a better explanation than its processes.
+        plan_delete(&mut Edit::new(before, Timestamp::default(), 0))?;
+        let volume = before.catalog().volume(name)?;
+        if request.keep_snapshots && volume.has_only_snapshots {
+            self.context.note(Note::Unchanged);
+            return Ok(());
+        }
+        self.check_users(users::Action::Delete, is_forced).await?;
+        let plan = |edit: &mut Edit<'_>| self.plan_checked(edit, is_forced, plan_delete);
         if let Some(id) = self.context.commit(Goal::Committed, plan).await? {
             self.finish(id, &OperationKind::Delete { keeps_disks }).await?;
         }

@@ -22,8 +22,8 @@ pub use schedule::{JobKind, Schedule, ScheduleId, SnapshotGroup, SnapshotSeries}
 pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, COPIES_LEVEL, GrantChange, SAFETY_LEVEL, can_apply};
 pub use types::{
     Backlog, Catalog, ContentsCheck, DEFAULT_POOL, Disk, DiskId, Failure, Mount, MountState, OldData, Operation,
-    OperationKind, Pool, PoolKind, PoolUsage, Progress, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, Source,
-    Stage, StoppedDisk, Tombstone, VOLUMES_MAX, Volume, VolumeClient, VolumeCopy,
+    OperationKind, PendingClone, Pool, PoolKind, PoolUsage, Progress, SNAPSHOTS_MAX, Snapshot, SnapshotPart,
+    SnapshotState, Source, Stage, StoppedDisk, Tombstone, VOLUMES_MAX, Volume, VolumeClient, VolumeCopy,
 };
 
 use super::ClusterState;

@@ -168,6 +168,12 @@ pub struct Volume {
     /// The last failed attachment of each node, until the volume is detached from that node or attached there again.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub lost_attachments: BTreeMap<String, super::LostAttachment>,
+    /// Whether the creator of the volume has yet to format it, so that it is known to have no data.
+    #[serde(skip_serializing_if = "is_default")]
+    pub awaits_format: bool,
+    /// Whether the volume was deleted without its snapshots. Its copies are then blank disks of the smallest size.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_only_snapshots: bool,
     /// How long a node may be offline before the leader replaces its copy. `None` means no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rebuild_after_seconds: Option<u64>,
@@ -379,6 +385,8 @@ pub enum OperationKind {
         /// Whether the disks of the copies stay on their nodes.
         keeps_disks: bool,
     },
+    /// Replaces all copies with blank disks of the smallest size, and keeps the snapshots.
+    DeleteData,
 }
 
 /// The part of one node in an [`Operation`].
@@ -498,6 +506,12 @@ pub struct Snapshot {
     pub sequence: u64,
     /// Whether a mounted file system was frozen for the snapshot.
     pub was_frozen: bool,
+    /// The value of [`Volume::awaits_format`] after the capture.
+    #[serde(skip_serializing_if = "is_default")]
+    pub awaits_format: bool,
+    /// The clone that the snapshot was taken for. The cluster deletes the snapshot afterwards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub for_clone: Option<PendingClone>,
     /// How long writes were paused, in microseconds.
     pub pause_micros: u64,
     /// The labels that callers have set.
@@ -506,6 +520,19 @@ pub struct Snapshot {
     /// The idempotency key of the request that created it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<RequestKey>,
+}
+
+/// A clone of a volume, and the daemon that is creating it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PendingClone {
+    /// The clone's name.
+    pub name: String,
+    /// The member that has received the request.
+    pub node: String,
+    /// The incarnation of its daemon.
+    pub incarnation: Option<Incarnation>,
 }
 
 /// Whether the instant of a [`Snapshot`] has been captured.
@@ -748,14 +775,14 @@ impl OperationKind {
             Self::ReplaceCopy => "volume replace-copy",
             Self::RemoveCopy => "volume remove-copy",
             Self::Convert => "volume convert",
-            Self::Delete { .. } => "volume delete",
+            Self::Delete { .. } | Self::DeleteData => "volume delete",
         }
     }
 
     /// Whether the operation replaces or deletes the data that clients see.
     #[must_use]
     pub const fn replaces_data(&self) -> bool {
-        matches!(self, Self::Rollback { .. } | Self::Delete { .. })
+        matches!(self, Self::Rollback { .. } | Self::Delete { .. } | Self::DeleteData)
     }
 
     pub(crate) const fn adds_host(&self) -> bool {
