@@ -93,6 +93,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("shimai attach-device data", "Create local block devices on the Primary"),
     ("shimai replace-daemon", "Start the upgraded daemon while its block devices pause"),
     ("shimai wait-resume data", "Learn whether a block device has survived a restart of the daemon"),
+    ("shimai ready", "Learn whether a rolling upgrade may restart the next daemon"),
+    ("shimai guard-devices", "Limit how long block devices wait for a daemon in another container"),
     ("shimai top -1", "Print a health summary once"),
     ("shimai timeline -1 --since 2h", "Show the events of the last two hours"),
     ("shimai lint", "Check all resources and the cluster"),

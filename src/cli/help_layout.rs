@@ -34,7 +34,7 @@ const GROUPS: &[(&str, &str, &[&str])] = &[
         "Diagnosis and monitoring",
         &["top", "timeline", "lint", "check", "simulate", "drill", "bench", "runbook", "snmp"],
     ),
-    (ALL, "Daemon commands", &["run-as-root", "shutdown", "replace-daemon", "wait-resume"]),
+    (ALL, "Daemon commands", &["run-as-root", "shutdown", "replace-daemon", "wait-resume", "ready", "guard-devices"]),
     (
         PCS,
         "Cluster commands",

@@ -54,6 +54,16 @@ pub enum MonitoringCommand {
         #[arg(default_value = "all")]
         resource: String,
     },
+    /// Exit with 0 once a started daemon has rejoined and its copies are in sync, or print the reason and exit with 1
+    Ready,
+    /// Keep running, and fail the block devices that no daemon takes over; for `shimaid --pod-mode`
+    GuardDevices {
+        /// How long a block device waits for the next daemon
+        #[arg(long, value_name = "SECONDS", env = "SHIMAI_DEVICE_TIMEOUT")]
+        #[arg(default_value_t = crate::manager::agents::DEVICE_TIMEOUT_SECONDS)]
+        #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
+        device_timeout: u64,
+    },
     /// Wait until the cluster, a volume or a service is healthy
     Wait {
         /// A volume or a service; by default the whole cluster
@@ -115,6 +125,10 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
         MonitoringCommand::ReplaceDaemon { dry_run } => super::replacement::replace_daemon(common, *dry_run),
         MonitoringCommand::WaitResume { resource } => {
             super::replacement::wait_resume(common, Some(resource.as_str()).filter(|name| *name != "all"))
+        }
+        MonitoringCommand::Ready => Ok(super::replacement::ready(common)),
+        MonitoringCommand::GuardDevices { device_timeout } => {
+            super::replacement::guard_devices(common, Duration::from_secs(*device_timeout))
         }
         MonitoringCommand::Wait { name } => Ok(super::wait::wait(common, name.as_deref().filter(|it| *it != "all"))),
         MonitoringCommand::Snmp => serve_snmpd(common),

@@ -1,21 +1,26 @@
-//! `replace-daemon` and `wait-resume`. Both outlast the daemon that they start with.
+//! The commands around a restart of the daemon: `replace-daemon`, `wait-resume`, `ready` and `guard-devices`.
 
 use std::time::{Duration, Instant};
+
+use anyhow::Context;
 
 use super::administer::print_failure;
 use super::arguments::Common;
 use super::client::{ClientError, run_manager_command};
 use crate::cluster::controller::REPLACEMENT_TIMEOUT;
 use crate::control::Response;
-use crate::control::replacement::{CHECK, COMMAND, HANDOVER_FILE, PROBE, START, WAIT};
+use crate::control::replacement::{CHECK, COMMAND, HANDOVER_FILE, PROBE, READY, START, WAIT};
 use crate::io::clock;
-use crate::manager::agents::{KernelDevice, check_devices_outlive_daemon, local_devices};
+use crate::manager::agents::{self, KernelDevice, check_devices_outlive_daemon, local_devices};
 
 /// How long `wait-resume` waits for a daemon that has crashed to be started again.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The timeout of a request that does not wait. It is short, because Pacemaker's agent sends one before each action.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The default timeout of `ready`.
+const READY_TIMEOUT: Duration = Duration::from_secs(4);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -85,6 +90,20 @@ pub(super) fn wait_resume(common: &Common, resource: Option<&str>) -> anyhow::Re
         Ok(false) => report_failed(failed_devices().first()),
         Err(failure) => Ok(exit_code(failure)),
     }
+}
+
+pub(super) fn ready(common: &Common) -> u8 {
+    match request(common, &[READY], Some(common.timeout.map_or(READY_TIMEOUT, Duration::from_secs))) {
+        Ok(Ok(_)) => return 0,
+        Ok(Err(failure)) => tell!("{}", failure.complaint().unwrap_or_default()),
+        Err(error) => tell!("{error}"),
+    }
+    1
+}
+
+pub(super) fn guard_devices(common: &Common, limit: Duration) -> anyhow::Result<u8> {
+    let guarded = agents::guard_devices(&common.run_dir, limit).map(|()| 0);
+    guarded.with_context(|| format!("cannot guard the block devices in the run directory {}", common.run_dir.display()))
 }
 
 /// Fails if there is a device. The daemon does not report one that was failed before it started.

@@ -11,6 +11,8 @@ pub(crate) const CHECK: &str = "check";
 pub(crate) const START: &str = "start";
 /// Waits until a new daemon has taken over the resource that the next word names, or all. It prints a line if it had to wait.
 pub(crate) const WAIT: &str = "wait";
+/// Succeeds once the daemon has recovered from its start.
+pub(crate) const READY: &str = "ready";
 
 /// The file in the run directory that exists from the old daemon's last reply until the new daemon has taken over.
 pub(crate) const HANDOVER_FILE: &str = "replacement.json";

@@ -53,6 +53,11 @@ pub fn run_invocation(invocation: Invocation) -> ExitCode {
     if invocation.check_replacement {
         return ExitCode::SUCCESS;
     }
+    if invocation.pod_mode && std::process::id() == 1 {
+        return host::init_process::run()
+            .context("cannot run the daemon as a child process")
+            .unwrap_or_else(|error| report(&error));
+    }
     let filter = log_filter::from_environment();
     // A dedicated thread writes the log. A resource that blocked on a slow log would exceed its peer's timeouts.
     let journal = JournaldWriter::from_stderr();
@@ -68,13 +73,12 @@ pub fn run_invocation(invocation: Invocation) -> ExitCode {
         if is_journal { log.event_format(JournaldFormat).try_init() } else { log.fmt_fields(EscapedFields).try_init() };
     // The signal mask is inherited from the parent, and must not block termination signals.
     let _ = SigSet::all().thread_unblock();
-    match serve(invocation) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let _ = writeln!(std::io::stderr(), "shimaid: {}", printable(&format!("{error:#}")));
-            ExitCode::FAILURE
-        }
-    }
+    serve(invocation).map_or_else(|error| report(&error), |()| ExitCode::SUCCESS)
+}
+
+fn report(error: &anyhow::Error) -> ExitCode {
+    let _ = writeln!(std::io::stderr(), "shimaid: {}", printable(&format!("{error:#}")));
+    ExitCode::FAILURE
 }
 
 /// The instance lock, which makes this the only daemon in its run directory. Dropping it removes the admin socket and
@@ -150,7 +154,8 @@ fn exit_with_process(process: i32) -> anyhow::Result<()> {
 
 fn serve(invocation: Invocation) -> anyhow::Result<()> {
     invocation.checksum_memory.into_iter().for_each(|mib| crate::engine::set_checksum_cache_bytes(mib << 20));
-    let Invocation { arguments, nbd_shared_listen, io_backend, device_front_end, device_timeout, .. } = invocation;
+    let Invocation { arguments, nbd_shared_listen, io_backend, device_front_end, device_timeout, pod_mode, .. } =
+        invocation;
     io_backend.into_iter().for_each(backend::prefer);
     let activated_sockets = listeners::passed().context("the sockets of LISTEN_FDS cannot be used")?;
     match arguments.parent {
@@ -187,7 +192,10 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     let shared_port = runtime.block_on(async { nbd_shared_listen.map(SharedPort::open).transpose() })?;
     let host = host::node::Node::new(arguments, name, certificates);
     let resources = resources::node::Node::new(host, activated_sockets, shared_port.as_ref().map(|port| port.address));
-    let node = super::node::assemble(resources, Devices::new(device_front_end, Duration::from_secs(device_timeout))?);
+    let node = super::node::assemble(
+        resources,
+        Devices::new(device_front_end, Duration::from_secs(device_timeout), pod_mode)?,
+    );
     if let Some(port) = shared_port {
         let (tls, node) = (node.certificates.nbd(node.arguments()), Arc::clone(&node));
         runtime.spawn(boxed(port.serve(tls, Arc::new(move |_| node.export_sources()))));
@@ -229,17 +237,29 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
         // Use a separate task, so that a hung disk cannot block a shutdown request.
         spawn(up_all(Arc::clone(&node)));
     }
+    let mut is_pod_restart = false;
     loop {
         tokio::select! {
-            _ = terminate.recv() => break tracing::info!("shutting down: terminated"),
+            _ = terminate.recv() => {
+                is_pod_restart = node.devices.is_in_pod();
+                break tracing::info!("shutting down: terminated");
+            }
             _ = interrupt.recv() => break tracing::info!("shutting down: interrupted"),
             _ = shutdown_phase.wait_for(|shutdown_phase| *shutdown_phase != ShutdownPhase::NotRequested) => break tracing::info!("shutting down: requested by a command"),
             _ = sighup.recv() => on_sighup(&node, &http_server),
         }
     }
+    if is_pod_restart {
+        // A takeover that is still running could start no resource during a shutdown.
+        member::pod_restart::prepare(&node).await;
+    }
     node.shutdown_phase.send_replace(ShutdownPhase::Started);
-    if let Some(deadline) = node.replacement.deadline().await {
-        crate::daemon::member::replacement::hand_over(&node, deadline).await;
+    let deadline = node.replacement.deadline().await;
+    if deadline.is_some() || is_pod_restart {
+        match deadline {
+            Some(deadline) => member::replacement::hand_over(&node, deadline).await,
+            None => member::pod_restart::hand_over(&node).await,
+        }
         tokio::time::sleep(FINAL_REPLY_DELAY).await;
         // Dropping the node would wait for the thread of a resource whose disk hangs.
         std::mem::forget(node);

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 
 use super::Manager;
 use super::member::{MemberRequest, ReplacementRequest, message};
+use shimai_cluster::catalog::is_online;
 use shimai_cluster::controller::{ReplacementStep, RestartStep};
 use shimai_cluster::state::MemberKind;
 use shimai_model::time::Instant;
@@ -29,15 +30,21 @@ struct SilentMember {
 }
 
 impl Manager {
+    /// Whether this daemon has quorum, and has joined the cluster. An arbiter needs only quorum.
+    #[must_use]
+    pub fn has_joined(&self) -> bool {
+        let joins = self.consensus.latest().joins_of(self.consensus.node(), self.consensus.incarnation());
+        let has_quorum = *self.consensus.has_quorum().borrow();
+        has_quorum && (self.is_arbiter() || joins.is_some())
+    }
+
     /// Checks that the cluster can wait for this node's next daemon.
     ///
     /// # Errors
     /// The reason why it cannot.
     pub async fn check_replacement(&self) -> Result<(), String> {
         let (state, node) = (self.consensus.latest(), self.consensus.node());
-        if !*self.consensus.has_quorum().borrow()
-            || !self.is_arbiter() && state.joins_of(node, self.consensus.incarnation()).is_none()
-        {
+        if !self.has_joined() {
             return Err("this node has no quorum, or has not joined the cluster yet".into());
         }
         if let Some(other) = self.replaced_nodes().await.map_err(|error| error.to_string())?.first() {
@@ -95,6 +102,34 @@ impl Manager {
     /// The nodes for whose next daemons this member is waiting.
     pub async fn awaited_nodes(&self) -> Vec<String> {
         self.replaced_nodes_at(self.consensus.node()).await.unwrap_or_default()
+    }
+
+    /// Announces a replacement that cannot be refused. Returns whether the log has the announcement, so that every later leader waits.
+    ///
+    /// It gives the online members time to apply it and the leader time to finish its plan, but does not depend on either.
+    pub async fn announce_exit(&self) -> bool {
+        if self.is_arbiter() || !self.has_joined() {
+            return self.is_arbiter();
+        }
+        self.begin_step(ReplacementStep::Announce);
+        let members: Vec<String> = self.consensus.members().keys().cloned().collect();
+        let settled = async {
+            self.wait_for_replacement_step().await;
+            for member in members {
+                while is_online(&self.consensus.latest(), &member) && !self.is_awaited_by(&member).await {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            }
+            while !self.leader_work().await.doing.is_empty() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(STEP_TIMEOUT, settled).await;
+        self.is_awaited_by(self.consensus.node()).await
+    }
+
+    async fn is_awaited_by(&self, member: &str) -> bool {
+        self.replaced_nodes_at(member).await.is_ok_and(|nodes| nodes.iter().any(|it| it == self.consensus.node()))
     }
 
     /// Withdraws the announcement.

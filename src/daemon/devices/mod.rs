@@ -60,6 +60,8 @@ pub(super) struct Devices {
     front_end: FrontEnd,
     /// How long devices wait after the daemon's death.
     timeout: Duration,
+    /// Whether the daemon's child processes end with it, so that `shimai guard-devices` enforces the timeout.
+    is_in_pod: bool,
     /// For each device by token, the channel to its task. The task closes it when it ends.
     served: Mutex<BTreeMap<u64, watch::Sender<Instruction>>>,
     timeout_process: Mutex<Option<Child>>,
@@ -85,8 +87,12 @@ enum Connection {
 }
 
 impl Devices {
-    pub(super) fn new(front_end: FrontEnd, timeout: Duration) -> io::Result<Self> {
-        Ok(Self { daemon: random_u64()?, front_end, timeout, ..Self::default() })
+    pub(super) fn new(front_end: FrontEnd, timeout: Duration, is_in_pod: bool) -> io::Result<Self> {
+        Ok(Self { daemon: random_u64()?, front_end, timeout, is_in_pod, ..Self::default() })
+    }
+
+    pub(super) fn is_in_pod(&self) -> bool {
+        self.is_in_pod
     }
 
     /// Makes the devices wait for the next daemon when their connections end, instead of failing.
@@ -235,9 +241,9 @@ pub(super) async fn shut_down(node: &Arc<Node>) {
 
 /// Starts the process that fails this daemon's devices after its death, unless it is running.
 fn ensure_timeout_process(node: &Node) -> io::Result<()> {
-    let Devices { daemon, timeout, timeout_process, .. } = &node.devices;
+    let Devices { daemon, timeout, timeout_process, is_in_pod, .. } = &node.devices;
     let mut process = timeout_process.lock().unwrap_or_else(PoisonError::into_inner);
-    if !process.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None))) {
+    if !is_in_pod && !process.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None))) {
         *process = Some(start_device_timeout(node.run_dir(), *daemon, *timeout)?);
     }
     Ok(())

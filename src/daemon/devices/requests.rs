@@ -73,7 +73,16 @@ async fn attach(node: &Node, record: PathBuf, target: DeviceTarget, wanted: Fron
         Err(reply) => return reply,
     };
     let (resource, volume) = (target.resource.clone(), target.volume);
-    match create(node, record, target, front_end).await {
+    let mut created = create(node, record.clone(), target.clone(), front_end).await;
+    // Some kernels compare the server's process id with its id on the host, and so start no ublk device in a PID namespace.
+    if (wanted, front_end) == (FrontEnd::Auto, FrontEnd::Ublk)
+        && let Some(error) = created.as_ref().err().filter(|error| error.kind() == io::ErrorKind::InvalidInput)
+        && let Ok(nbd) = Drivers::probe(FrontEnd::Nbd, has_io_uring).await.choose(FrontEnd::Nbd)
+    {
+        tracing::info!(resource, "cannot create a device with the front end {front_end}: {error}");
+        created = create(node, record, target, nbd).await;
+    }
+    match created {
         Ok(()) => DeviceReply::Served,
         Err(error) if front_end == FrontEnd::Nbd && error.kind() == io::ErrorKind::Unsupported => {
             DeviceReply::Declined(wanted)

@@ -10,7 +10,7 @@ use clap::{Parser, ValueEnum, value_parser};
 use super::otlp::OtlpEndpoint;
 use crate::engine::{AllowedClient, NbdLimits};
 use crate::io::backend::{self, Preference};
-use crate::manager::agents::FrontEnd;
+use crate::manager::agents::{DEVICE_TIMEOUT_SECONDS, FrontEnd};
 
 /// Runs replicated volumes and serves them over NBD.
 #[derive(Clone, Debug, Parser)]
@@ -106,9 +106,6 @@ pub struct Arguments {
     pub up: bool,
 }
 
-/// The default of `--device-timeout`. It is less than the 60 s in which Pacemaker expects a file system to stop.
-const DEVICE_TIMEOUT_SECONDS: u64 = 45;
-
 /// Runs replicated volumes and serves them over NBD.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "shimaid", version, max_term_width = 100)]
@@ -133,6 +130,9 @@ pub struct Invocation {
     #[arg(long, value_name = "SECONDS", env = "SHIMAI_DEVICE_TIMEOUT", default_value_t = DEVICE_TIMEOUT_SECONDS)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub device_timeout: u64,
+    /// On SIGTERM, leave the volumes and block devices to the next daemon; run `shimai guard-devices` outside this container
+    #[arg(long, env = "SHIMAI_POD_MODE")]
+    pub pod_mode: bool,
     /// The most memory for the cached checksums of all volumes; the default depends on the machine's memory
     #[arg(long, value_name = "MIB", env = "SHIMAI_CHECKSUM_MEMORY", value_parser = value_parser!(u64).range(1..=1 << 20))]
     pub checksum_memory: Option<u64>,
@@ -150,6 +150,7 @@ impl From<Arguments> for Invocation {
             checksum_memory: None,
             check_replacement: false,
             device_front_end: FrontEnd::Auto,
+            pod_mode: false,
             device_timeout: DEVICE_TIMEOUT_SECONDS,
         }
     }

@@ -13,6 +13,7 @@ pub(in crate::daemon) struct Node {
     /// What restarts the manager after its store has failed.
     pub(in crate::daemon) recovery: StoreRecovery,
     pub(in crate::daemon) replacement: super::replacement::Replacement,
+    pub(super) readiness: super::readiness::Readiness,
     /// Each `node evacuate` that runs for a client holds a read lock, so that this daemon does not also resume it.
     pub(in crate::daemon) evacuations: tokio::sync::RwLock<()>,
 }
@@ -32,6 +33,7 @@ impl Node {
             evacuations: tokio::sync::RwLock::default(),
             recovery: StoreRecovery::default(),
             replacement: super::replacement::Replacement::new(),
+            readiness: super::readiness::Readiness::default(),
         }
     }
 }

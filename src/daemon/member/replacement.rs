@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use super::node::Node;
 use crate::cluster::controller::REPLACEMENT_TIMEOUT;
 use crate::control::Response;
-use crate::control::replacement::{CHECK, HANDOVER_FILE, PROBE, START, WAIT};
+use crate::control::replacement::{CHECK, HANDOVER_FILE, PROBE, READY, START, WAIT};
 use crate::daemon::devices::resume::{self, HandedResource, Handover};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::membership;
@@ -39,7 +39,7 @@ use crate::model::time::Instant;
 use crate::replica::event::Command as ReplicaCommand;
 
 /// The time for each of the steps that wait for a program, a resource or its disks.
-const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits for the end of standard input, which is this process's exit, and then runs the arguments under the same process id.
 /// `systemctl reload` sends it SIGHUP meanwhile, and systemd would take a death by that signal for a clean stop.
@@ -82,6 +82,11 @@ pub(in crate::daemon) async fn perform(
         Some(PROBE) => Ok(()),
         Some(CHECK) => check(node).await.map(|_| ()),
         Some(START) => operate::run_uncancellable(start(Arc::clone(node))).await,
+        Some(READY) => super::readiness::check(node).await.map_err(|why| RequestError::Cluster {
+            message: why.to_string(),
+            is_usage: false,
+            next: Some("status".into()),
+        }),
         Some(WAIT) => {
             out.set_waiting_for("the new daemon to take over");
             if node.replacement.deadline().await.is_some() {
@@ -108,6 +113,9 @@ async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
             "it is shutting down, or is still taking over from the previous one",
             Some("wait-resume".into()),
         ));
+    }
+    if node.devices.is_in_pod() {
+        return Err(refusal("it runs with --pod-mode; restart its pod instead", None));
     }
     if std::process::id() == 1 {
         return Err(refusal("it is the first process of a container, which would end with it", None));
@@ -142,7 +150,7 @@ async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
     Ok(program)
 }
 
-fn running_resources(node: &Node) -> Vec<Arc<RunningResource>> {
+pub(super) fn running_resources(node: &Node) -> Vec<Arc<RunningResource>> {
     node.names().iter().filter_map(|name| node.find(name)).collect()
 }
 
@@ -235,8 +243,7 @@ async fn prepare_successor(node: &Node, program: &Path, deadline: Instant) -> Re
         let name = running.name();
         let status = tokio::time::timeout(STEP_TIMEOUT, running.status()).await;
         let is_primary = status.map_err(|_| refusal("a resource does not respond", None))??.role == Role::Primary;
-        let configuration = node.predecessors.configuration_of(name).filter(|_| node.has_grants(name).is_none());
-        resources.insert(name.to_owned(), HandedResource { configuration, is_primary });
+        resources.insert(name.to_owned(), handed_resource(node, name, is_primary));
     }
     // systemd has sent SIGTERM meanwhile, and would be left with a running successor.
     if *node.shutdown_phase.borrow() != ShutdownPhase::NotRequested {
@@ -247,6 +254,11 @@ async fn prepare_successor(node: &Node, program: &Path, deadline: Instant) -> Re
         let _ = std::fs::remove_file(node.run_dir().join(HANDOVER_FILE));
         RequestError::System { action: "start the next daemon".into(), source }
     })
+}
+
+pub(super) fn handed_resource(node: &Node, name: &str, is_primary: bool) -> HandedResource {
+    let configuration = node.predecessors.configuration_of(name).filter(|_| node.has_grants(name).is_none());
+    HandedResource { configuration, is_primary }
 }
 
 /// Starts the process that becomes the next daemon, and returns its id. It is an orphan from the start, because systemd does not wait
@@ -267,13 +279,18 @@ fn spawn_successor(program: &Path) -> std::io::Result<u32> {
     String::from_utf8_lossy(&shell.wait_with_output()?.stdout).trim().parse().map_err(std::io::Error::other)
 }
 
-/// Ends this daemon's work so that the next one can continue it. A clean demotion saves the resync that follows a crash.
-pub(in crate::daemon) async fn hand_over(node: &Node, deadline: Instant) {
+/// Ends all client connections without replies, and leaves the devices waiting.
+pub(super) async fn pause(node: &Node) {
     node.devices.keep_for_successor();
     for_each_resource(node, |running| async move {
         drop(running.request_resume(|done| ResumeRequest::Pause("the daemon is being replaced", done)).await)
     })
     .await;
+}
+
+/// Ends this daemon's work so that the next one can continue it. A clean demotion saves the resync that follows a crash.
+pub(in crate::daemon) async fn hand_over(node: &Node, deadline: Instant) {
+    pause(node).await;
     let manager = node.try_manager();
     if let Some(manager) = &manager {
         manager.release_for_replacement(deadline).await;

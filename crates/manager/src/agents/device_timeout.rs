@@ -20,6 +20,9 @@ use shimai_io::task::spawn_blocking;
 /// The name under which the daemon's program is [`run_device_timeout`].
 pub const DEVICE_TIMEOUT: &str = "device-timeout";
 
+/// The default of `--device-timeout`. It is less than the 60 s in which Pacemaker expects a file system to stop.
+pub const DEVICE_TIMEOUT_SECONDS: u64 = 45;
+
 /// How often the process checks whether another daemon has the devices.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often it checks for a daemon that cannot finish exiting.
@@ -77,18 +80,20 @@ async fn fail_after_timeout(run_dir: &Path, daemon: u64, limit: Duration) -> io:
             _ = terminate.recv() => break,
         }
     }
-    let fail = |mut device: KernelDevice| {
-        // Another daemon may be taking the device at this moment. The record's lock decides.
-        let _ = device.update(|it| it.has_failed |= it.daemon == daemon);
-        if device.daemon != daemon {
-            return Ok(());
-        }
-        let _ =
-            writeln!(io::stderr(), "shimaid: failing {}, because no daemon has taken it over", device.path().display());
-        device.fail()
-    };
-    let results: Vec<_> = waiting().map(fail).collect();
+    let results: Vec<_> = waiting().map(fail_abandoned).collect();
     results.into_iter().collect()
+}
+
+/// Fails a device, unless another daemon has taken it since its record was read.
+pub(super) fn fail_abandoned(mut device: KernelDevice) -> io::Result<()> {
+    let daemon = device.daemon;
+    // Another daemon may be taking the device at this moment. The record's lock decides.
+    let _ = device.update(|it| it.has_failed |= it.daemon == daemon);
+    if device.daemon != daemon {
+        return Ok(());
+    }
+    let _ = writeln!(io::stderr(), "shimaid: failing {}, because no daemon has taken it over", device.path().display());
+    device.fail()
 }
 
 /// Completes when the daemon's main thread has exited. Another thread that waits for a device keeps the pipe open then.

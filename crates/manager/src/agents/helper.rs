@@ -20,6 +20,7 @@ use thiserror::Error;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
+use tokio::sync::{RwLock, RwLockReadGuard};
 
 pub(super) use requests::{MountPoint, Reply, Request};
 
@@ -28,6 +29,18 @@ pub(super) const HELPER_NAME: &str = "shimai-fs";
 
 /// Whether this program's `main` can be the child.
 static HAS_ENTRY_POINT: AtomicBool = AtomicBool::new(false);
+
+/// Each running helper holds a read lock.
+static RUNNING: RwLock<()> = RwLock::const_new(());
+
+/// Waits until no helper runs, and makes later calls wait for ever. A container does not end while one of its processes waits for
+/// a paused device, so the daemon that would serve the device could not start.
+pub async fn stop_file_system_calls() {
+    // A waiting writer would block the second freeze of a group snapshot, for which the first one waits.
+    while RUNNING.try_write().map(std::mem::forget).is_err() {
+        tokio::time::sleep(super::disk::POLL_INTERVAL).await;
+    }
+}
 
 /// Serves a request if `program`, the first word of the command line, says that this process is the helper for file system
 /// calls. Call it at the start of `main`. A program that does not call it makes those calls on threads.
@@ -80,6 +93,7 @@ impl From<nix::Error> for FileSystemError {
 pub(super) struct Helper {
     socket: BufReader<UnixStream>,
     _child: Option<Child>,
+    _running: RwLockReadGuard<'static, ()>,
 }
 
 /// Runs a request that has one reply. It has no timeout of its own.
@@ -89,6 +103,7 @@ pub(super) async fn run(request: Request) -> Result<Reply, FileSystemError> {
 
 impl Helper {
     pub(super) async fn start(request: &Request) -> io::Result<Self> {
+        let running = RUNNING.read().await;
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         let child = if HAS_ENTRY_POINT.load(Ordering::Relaxed) {
             let mut command = Command::new("/proc/self/exe");
@@ -103,7 +118,7 @@ impl Helper {
         ours.set_nonblocking(true)?;
         let (mut socket, line) = (UnixStream::from_std(ours)?, serde_json::to_string(request)? + "\n");
         socket.write_all(line.as_bytes()).await?;
-        Ok(Self { socket: BufReader::new(socket), _child: child })
+        Ok(Self { socket: BufReader::new(socket), _child: child, _running: running })
     }
 
     /// Waits for the next reply. After the last one, the helper has no file open.
