@@ -27,7 +27,7 @@ pub struct ResumeRecord {
     pub is_complete: bool,
     /// By volume number, the current generation. It follows its predecessors while they may still be on the disk.
     pub generations: BTreeMap<u16, Vec<u64>>,
-    /// On a diskless Primary, the daemons whose copies have every acknowledged write.
+    /// On a Primary without a copy in the in-sync set, the daemons whose copies have every acknowledged write.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<Incarnation>,
 }

@@ -63,7 +63,7 @@ impl Manager {
         }
         let own = state.grants.records().filter(|(_, record)| record.is_held_by(node, self.consensus.incarnation()));
         let behind = own.into_iter().find(|(resource, record)| {
-            let has_source = state.grants.copies(resource).is_some_and(|it| it.can_serve_diskless(record, node));
+            let has_source = state.grants.copies(resource).is_some_and(|it| it.can_continue_without_copy(record, node));
             !has_source && !record.counted.contains_key(node)
         });
         if let Some((resource, _)) = behind {

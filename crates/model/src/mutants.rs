@@ -306,6 +306,10 @@ pub enum Mutant {
     PromoteCopyThatFellBehind = 284,
     /// A diskless Primary continues its promotion from a copy that has restarted.
     ResumeFromRestartedCopy = 285,
+    /// A restarted Primary whose copy is behind reads that copy.
+    ResumeFromCopyThatIsBehind = 390,
+    /// A restarted Primary resyncs its own copy without the blocks that its source has marked for it.
+    OwnResyncIgnoresSourceMarks = 391,
     /// A monitor reports a replica as stopped while it restarts for a change of its rules.
     MonitorSeesRestart = 286,
     /// A change of the rules frees the grant while its holder has a lease.

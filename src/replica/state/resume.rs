@@ -30,6 +30,7 @@ use crate::replica::peer::Peers;
 use crate::replica::resume::{ResumeRecord, ResumeRefusal, check_view, is_peer_accounted_for};
 use crate::replica::rules::Rules;
 use crate::replica::settings::{Fencing, Settings};
+use crate::replica::state::View;
 use crate::replica::volume::{Volume, Volumes};
 
 /// The least time between two attempts of a waiting resource to promote itself.
@@ -94,7 +95,7 @@ impl ResumeState {
         earlier(earlier(Some(waiting.deadline), waiting.retry_at), connect_timeout)
     }
 
-    /// True if the record is that of a diskless Primary.
+    /// True if the record is that of a diskless Primary, or of one whose own copy is behind.
     fn is_diskless(&self) -> bool {
         self.record.as_ref().is_some_and(|record| !record.sources.is_empty())
     }
@@ -209,7 +210,10 @@ impl Resource {
     }
 
     fn check_views(&self, volume: VolumeIndex) -> Result<(), ResumeRefusal> {
-        self.peers.indices().try_for_each(|peer| check_view(self.view(volume, peer)))
+        self.peers.indices().map(|peer| self.view(volume, peer)).try_for_each(|view| {
+            let disk = if self.commands.resume.is_diskless() { DiskState::Diskless } else { view.disk };
+            check_view(View { disk, ..view })
+        })
     }
 
     fn are_peers_accounted_for(&self) -> bool {
@@ -263,6 +267,14 @@ impl Resource {
         for volume in self.volumes.indices() {
             self.check_views(volume)?;
             let state = &self.volumes[volume];
+            if self.commands.resume.is_diskless() {
+                // The local copy has been counted or forced since, and the record does not say what that copy has.
+                let reads_own_copy = self.role == Role::Primary && state.disk_state == DiskState::UpToDate;
+                if reads_own_copy {
+                    return Err(ResumeRefusal::Incomplete);
+                }
+                continue;
+            }
             let ResumeState { stage: Stage::Waiting(waiting), record: Some(record), .. } = &mut self.commands.resume
             else {
                 return Ok(());

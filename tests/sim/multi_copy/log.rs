@@ -28,6 +28,8 @@ pub(super) struct Log {
     pub(super) members: Vec<HostId>,
     /// The generations in the last state, once the resource follows the multi-copy rules.
     pub(super) generations: Option<CopyGenerations>,
+    /// The host of the latest grant, also after its release.
+    last_holder: Option<HostId>,
 }
 
 /// The entry that applies `changes` to the resource's grant record, as the catalog would.
@@ -166,18 +168,22 @@ impl Simulation {
         if merge_epoch(&state) > merge_epoch(before) {
             self.count("slot merges");
         }
+        self.log.last_holder = self.log.holder().or(self.log.last_holder);
         self.note_members();
         self.check_members();
         self.maybe_trigger_fault(150);
     }
 
-    /// C8: only a member of the in-sync set or a diskless host gets a grant, and epochs grow by one.
+    /// C8: only a member of the in-sync set, a diskless host or the previous holder gets a grant, and epochs grow by one.
     fn check_grant(&mut self, before: &Record, node: &str) {
         self.count(if before.holder.is_some() { "failovers" } else { "grants after a release" });
         self.check_lease_has_expired(before);
         let is_diskless = self.log.copies().and_then(|it| it.set.hosts.get(node)).is_some_and(|it| it.is_diskless);
         if !before.counted.contains_key(node) && !is_diskless {
-            self.fail("C8", format_args!("{node} is granted the resource outside the in-sync set"));
+            self.count(super::restarts::GRANTS_BEHIND);
+            if self.log.last_holder != Some(host_of(node)) {
+                self.fail("C8", format_args!("{node} is granted the resource outside the in-sync set"));
+            }
         }
         if self.log.record().epoch != before.epoch + 1 {
             self.fail("C8", format_args!("a grant does not directly follow grant {}", before.epoch));

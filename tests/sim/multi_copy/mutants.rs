@@ -62,6 +62,8 @@ pub(crate) const MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::OwnResyncMarksNothing, 100, restarts::own_resync_without_a_third_copy),
     (Mutant::PromoteCopyThatFellBehind, 100, restarts::lease_lost_without_the_disk),
     (Mutant::ResumeFromRestartedCopy, 100, restarts::power_loss_behind_a_diskless_primary),
+    (Mutant::ResumeFromCopyThatIsBehind, 20, restarts::restart_while_behind),
+    (Mutant::OwnResyncIgnoresSourceMarks, 50, restarts::restart_while_behind),
     (Mutant::MonitorSeesRestart, 100, restarts::converting_in_place),
     (Mutant::ChangeOfRulesFreesGrant, 20, restarts::converting_in_place),
     (Mutant::RegainedSpaceNotMarked, 100, smaller_and_then_larger_disk_forced),

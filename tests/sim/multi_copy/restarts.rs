@@ -23,6 +23,7 @@ const POLL_INTERVAL: u64 = 20 * MILLISECOND;
 const STEP_TIMEOUT: u64 = 5 * SECOND;
 
 pub(super) const REPLACEMENTS: &str = "daemons replaced";
+pub(super) const GRANTS_BEHIND: &str = "grants to a holder whose copy is behind";
 pub(super) const CONVERSIONS: &str = "pairs converted in place";
 
 /// What a daemon waits for, each with the time at which it gives up.
@@ -50,6 +51,25 @@ pub(super) fn restarting_daemons(seed: u64) -> Profile {
 
 pub(super) fn failing_primary_disks(seed: u64) -> Profile {
     mostly(seed, &[Fault::DiskError, Fault::DiskDeath, Fault::Detach, Fault::DiskError], 0)
+}
+
+/// Restarts meet a Primary whose copy is behind.
+pub(super) fn restarting_with_failing_disks(seed: u64) -> Profile {
+    let profile = mostly(seed, &[Fault::DiskDeath, Fault::ReplaceDaemon, Fault::Detach, Fault::Kill], 0);
+    Profile { holder_share: 850, ..profile }
+}
+
+/// The Primary's disk misses writes, and returns before or after the restart of its daemon. B5 applies.
+pub(super) fn restart_while_behind(seed: u64) -> Profile {
+    let fault = [Fault::Kill, Fault::ReplaceDaemon][seed as usize % 2];
+    let lines = [
+        (0, Fault::DiskDeath, [0, 1], if seed % 4 < 2 { 2001 } else { 7000 }, 3),
+        (1000, Fault::Lag, [2, 0], 1, 12),
+        (2000, fault, [0, 1], 100, 6),
+        (8000, Fault::Lag, [2, 0], 1, 6),
+    ];
+    let profile = scripted(seed, Features::default(), &lines).with_extents(30);
+    Profile { keeps_promotion: true, claims_after_crash: true, ..profile }
 }
 
 pub(super) fn converting_in_place(seed: u64) -> Profile {

@@ -286,6 +286,18 @@ fn promotion_outlasts_one_restart_or_failed_disk() {
 }
 
 #[test]
+fn promotion_outlasts_a_restart_while_its_copy_is_behind() {
+    let coverage = [(restarts::GRANTS_BEHIND, 500)];
+    run_so_many_seeds("copy_is_behind", restarts::restart_while_behind, share_of_seeds(50), &coverage);
+}
+
+#[test]
+fn invariants_hold_when_restarts_meet_failed_disks() {
+    let coverage = [(restarts::GRANTS_BEHIND, 20)];
+    run_so_many_seeds("restarts_meet", restarts::restarting_with_failing_disks, share_of_seeds(10), &coverage);
+}
+
+#[test]
 fn promotion_does_not_continue_from_a_copy_that_lacks_writes() {
     for profile in [restarts::power_loss_behind_a_diskless_primary, restarts::lease_lost_without_the_disk] {
         run_so_many_seeds("lacks_writes", profile, share_of_seeds(50), &[]);

@@ -334,7 +334,7 @@ impl Controller {
         for (resource, (epoch, _)) in &resuming.resumption.grants {
             let Some(record) = self.state.grants.record(resource) else { continue };
             let is_diskless =
-                self.state.grants.copies(resource).is_some_and(|it| it.can_serve_diskless(record, &self.node));
+                self.state.grants.copies(resource).is_some_and(|it| it.can_continue_without_copy(record, &self.node));
             let is_next = record.epoch == *epoch && (is_diskless || record.counted.contains_key(&self.node));
             match self.has_data_to_serve(resource, record).filter(|_| is_next) {
                 Some(true) => _ = resuming.claims.insert(resource.clone(), *epoch),

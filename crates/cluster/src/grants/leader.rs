@@ -328,7 +328,7 @@ impl Leader {
         let claimant = self.claims.get(resource).filter(is_valid).map(|(grantee, _)| &grantee.node);
         let node = force.map(|force| &force.node).or(claimant).or_else(|| self.wanted_holders.get(resource))?;
         let may_hold = record.candidates(|node| latest(state, node)).contains(&node.as_str())
-            || can_serve_diskless(state, resource, record, node)
+            || can_serve_diskless(state, resource, record, node, claimant.is_some())
             || Mutant::GrantToAnyReplica.active();
         let incarnation = latest(state, node)?;
         let grantee = Grantee { node: node.clone(), incarnation };
@@ -392,10 +392,17 @@ fn latest(state: &ClusterState, node: &str) -> Option<Incarnation> {
     state.members.get(node)?.incarnation
 }
 
-/// Whether a diskless host of a multi-copy resource can be granted it.
-fn can_serve_diskless(state: &ClusterState, resource: &str, record: &Record, node: &str) -> bool {
+/// Whether a diskless host of a multi-copy resource can be granted it. With a claim, so can a holder whose copy is behind.
+fn can_serve_diskless(state: &ClusterState, resource: &str, record: &Record, node: &str, is_claimed: bool) -> bool {
     let is_fit = record.unfit.get(node).is_none_or(|unfit| latest(state, node) != Some(*unfit));
-    is_fit && state.grants.copies(resource).is_some_and(|copies| copies.can_serve_diskless(record, node))
+    is_fit
+        && state.grants.copies(resource).is_some_and(|copies| {
+            if is_claimed {
+                copies.can_continue_without_copy(record, node)
+            } else {
+                copies.can_serve_diskless(record, node)
+            }
+        })
 }
 
 /// Whether the holder's node is offline or fenced. This must not shorten the wait: a device may report false success,

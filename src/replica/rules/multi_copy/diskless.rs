@@ -72,6 +72,7 @@ impl MultiCopyState {
                 && !state.is_primary
                 && !is_invalidated
                 && self.has_inherited_writes(cx, *peer)
+                && self.can_resync_own_disks(cx.volumes, *peer)
         };
         let Some(peer) = self.source_candidates().find(is_ready) else { return };
         let is_best = self.source_candidates().next() == Some(peer);
@@ -82,7 +83,7 @@ impl MultiCopyState {
         for volume in self.volumes.indices() {
             let status = self.peers[peer].volumes[volume].status;
             cx.volumes[volume].device_sectors = status.map_or(0, |status| status.sectors.min(status.capacity));
-            cx.volumes[volume].memory_marks = Some(MemoryMarks::new(cx.volumes[volume].blocks(), self.members.others));
+            cx.volumes[volume].memory_marks = Some(MemoryMarks::new(cx.volumes[volume].blocks(), self.members.copies));
             self.begin_session(cx, volume, peer, self.node_of(peer));
         }
     }
@@ -113,27 +114,29 @@ impl MultiCopyState {
         let Some(source) = self.source_peer() else { return true };
         let (node, mut has_all) = (self.node_of(peer), true);
         for volume in self.volumes.indices() {
-            let comparisons = &self.volumes[volume].comparisons;
             let is_full =
                 matches!(self.readiness(&cx.volumes[volume], volume, peer), Readiness::Ready { is_full: true, .. });
-            if is_full || comparisons.has_slot_for(node) {
-                continue;
-            }
-            has_all = false;
-            if !self.peers[source].volumes[volume].transfers.is_receiving() {
-                self.peers[source].volumes[volume].transfers.expect_bitmap(
-                    &cx.volumes[volume],
-                    &cx.peers[source],
-                    Incoming::SourceSlotFor(node),
-                );
-                cx.send_copy_message(
-                    volume,
-                    source,
-                    CopyMessage::RequestBitmap { node, blocks: cx.volumes[volume].blocks() },
-                );
-            }
+            has_all &= is_full || self.fetch_source_slot(cx, volume, source, node);
         }
         has_all
+    }
+
+    /// Requests the source's slot for `node`, unless another is on its way. Returns true when it is not needed any more.
+    pub(super) fn fetch_source_slot(
+        &mut self,
+        cx: &mut Context<'_>,
+        volume: VolumeIndex,
+        source: PeerIndex,
+        node: NodeId,
+    ) -> bool {
+        let has_slot = self.volumes[volume].comparisons.has_slot_for(node);
+        let transfers = &mut self.peers[source].volumes[volume].transfers;
+        if !has_slot && !transfers.is_receiving() {
+            transfers.expect_bitmap(&cx.volumes[volume], &cx.peers[source], Incoming::SourceSlotFor(node));
+            let blocks = cx.volumes[volume].blocks();
+            cx.send_copy_message(volume, source, CopyMessage::RequestBitmap { node, blocks });
+        }
+        has_slot
     }
 
     pub(super) fn on_bitmap_of_source(
@@ -143,7 +146,7 @@ impl MultiCopyState {
         node: NodeId,
         bitmap: &Bitmap,
     ) {
-        if self.members.others.contains(node) {
+        if self.members.copies.contains(node) {
             cx.local_disk(volume).merge_into_slot(node, bitmap);
             self.volumes[volume].comparisons.on_slot_fetched(node);
         }

@@ -9,6 +9,8 @@
 //! Meanwhile the node works as a `diskless` Primary, with one more slot in memory for its own copy. The slots on its disks only
 //! keep R3 true: a block is marked in all of them before it changes there.
 //!
+//! A restarted daemon that continues such a promotion begins in `Away`. It takes the slot for its own copy from the source.
+//!
 //! Invariants: no disk is UpToDate, and so none is read, while the copy is behind. The reply gate is closed while that copy is
 //! required. A period that ends meanwhile is the last one of its grant.
 
@@ -42,7 +44,7 @@ use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::node_set::NodeSet;
 use crate::replica::request::state::RequestState;
 use crate::replica::resync::progress::BLOCK_KIB;
-use crate::replica::volume::Volume;
+use crate::replica::volume::{Volume, Volumes};
 use crate::wire::copy_message::CopyMessage;
 
 /// The largest run that is copied at once, and the most runs in flight. The reads of applications wait behind these 2 MiB.
@@ -62,6 +64,8 @@ pub(super) struct OwnCopy {
     stage: Option<Stage>,
     /// The epoch of the grant under which the copy fell behind, until it has caught up.
     behind_in: Option<u64>,
+    /// True from a promotion with the copy behind until the slot in memory has every block that the copy lacks.
+    lacks_earlier_marks: bool,
     /// The runs in flight by the id of their locked read, with the lock once they are being written.
     runs: BTreeMap<u64, Option<LockedRead>>,
     /// When the next run may begin.
@@ -123,8 +127,12 @@ impl OwnCopy {
         self.bad = bad;
     }
 
+    pub(super) fn on_promoted_behind(&mut self) {
+        (self.stage, self.lacks_earlier_marks) = (Some(Stage::Away), !Mutant::OwnResyncIgnoresSourceMarks.active());
+    }
+
     pub(super) fn on_period_ended(&mut self) {
-        self.stage = None;
+        (self.stage, self.lacks_earlier_marks) = (None, false);
         self.behind_in.take_if(|_| Mutant::PromoteCopyThatFellBehind.active());
     }
 }
@@ -211,6 +219,26 @@ impl MultiCopyState {
         true
     }
 
+    /// Notes a new grant that this node has got although its copy is outside the in-sync set.
+    pub(super) fn note_grant_without_own_copy(&mut self) {
+        let is_outside = (self.members.copies - self.members.counted).contains(self.node_id);
+        let is_new = |epoch: &u64| self.period.is_none() && self.earlier.last_epoch != Some(*epoch);
+        if let Some(epoch) = self.held_epoch().filter(is_new)
+            && is_outside
+            && !Mutant::ResumeFromCopyThatIsBehind.active()
+        {
+            self.own_copy.behind_in = Some(epoch);
+        }
+    }
+
+    /// True if the disks that were attached before the promotion can be resynced from the peer.
+    pub(super) fn can_resync_own_disks(&self, volumes: &Volumes, peer: PeerIndex) -> bool {
+        volumes.entries().filter(|(_, local)| local.disk.is_some()).all(|(volume, local)| {
+            let sectors = self.peers[peer].volumes[volume].status.map(|it| it.sectors.min(it.capacity));
+            local.has_disk() && sectors == Some(local.device_sectors) && self.check_returning_disk(local).is_ok()
+        })
+    }
+
     /// Marks a write that is about to be submitted while the copy is behind.
     #[cold]
     pub(super) fn mark_for_own_copy(&self, cx: &mut Context<'_>, volume: VolumeIndex, range: SectorRange) {
@@ -265,6 +293,13 @@ impl MultiCopyState {
                 Some(Stage::Preparing)
             }
             Stage::Preparing => {
+                // R3 needs the marks of this disk and of one source for each other, so both are taken in this step.
+                if self.own_copy.lacks_earlier_marks
+                    && !self.volumes.indices().all(|volume| self.fetch_source_slot(cx, volume, source, self.node_id))
+                {
+                    return None;
+                }
+                self.own_copy.lacks_earlier_marks = false;
                 cx.volumes.iter_mut().for_each(|local| local.mark_blocks_to_copy(self.node_id, self.node_of(source)));
                 let progress =
                     self.volumes.iter().map(|it| Progress { first_write: it.writes.next_number(), next_block: 0 });

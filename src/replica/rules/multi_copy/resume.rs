@@ -2,7 +2,7 @@
 //!
 //! That is a failover to the same node, and the catch-up makes the other copies equal to its source. So the source must still
 //! have the writes that were not flushed. A local disk has, because the machine has not restarted. A diskless Primary records
-//! the incarnations of its synchronized copies instead.
+//! the incarnations of its synchronized copies instead, and so does one whose copy is outside the in-sync set.
 //!
 //! Invariant: in a tenure that it has inherited, a diskless Primary begins only with one of those incarnations as its source.
 
@@ -17,14 +17,28 @@ use crate::replica::resume::ResumeRecord;
 /// What the previous daemon of a diskless Primary has recorded.
 #[derive(Debug)]
 pub(super) struct InheritedSources {
+    epoch: u64,
     tenure: u64,
     incarnations: Vec<Incarnation>,
 }
 
 impl MultiCopyState {
     pub(in crate::replica) fn inherit_sources(&mut self, record: &ResumeRecord) {
-        self.earlier.inherited =
-            record.grant.map(|(_, tenure)| InheritedSources { tenure, incarnations: record.sources.clone() });
+        self.earlier.inherited = record.grant.map(|(epoch, tenure)| InheritedSources {
+            epoch,
+            tenure,
+            incarnations: record.sources.clone(),
+        });
+    }
+
+    /// True until it has a source, if this node is to continue a promotion whose own copy was behind. Only the first period of the
+    /// grant that directly follows may do that.
+    pub(super) fn resumes_without_own_copy(&self) -> bool {
+        let (Some(inherited), Some(view)) = (&self.earlier.inherited, &self.view) else { return false };
+        !inherited.incarnations.is_empty()
+            && !self.members.counted.contains(self.node_id)
+            && self.earlier.last_epoch.is_none()
+            && view.epoch == inherited.epoch + u64::from(self.held_epoch().is_some())
     }
 
     /// False if the peer may lack writes that the previous daemon has acknowledged in this tenure.
@@ -35,9 +49,11 @@ impl MultiCopyState {
         incarnation.is_some_and(|it| inherited.incarnations.contains(&it)) || Mutant::ResumeFromRestartedCopy.active()
     }
 
-    /// The incarnations of the copies that have every write which this diskless Primary has acknowledged.
+    /// The incarnations of the copies that have every write which this Primary has acknowledged, unless its own is in the
+    /// in-sync set.
     pub(in crate::replica) fn resume_sources(&self, peers: &Peers) -> impl Iterator<Item = Incarnation> {
-        let count = if self.members.is_diskless && self.source_peer().is_some() { self.peers.len() } else { 0 };
+        let needs_others = !self.members.counted.contains(self.node_id) && self.source_node().is_some();
+        let count = if needs_others { self.peers.len() } else { 0 };
         let members = self.peers.indices().take(count).filter(move |peer| self.is_synchronized_member(*peer));
         members.filter_map(move |peer| peers[peer].link()?.incarnation())
     }

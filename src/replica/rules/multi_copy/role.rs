@@ -122,7 +122,8 @@ impl Resource {
             return self.fail_multi_copy_promotion(refusal);
         }
         self.rules.copies_mut().promotion = Some(Promotion { storing: Some(epoch), ..promotion });
-        for volume in self.volumes.indices() {
+        let is_behind = self.rules.copies().own_copy.is_behind_in(epoch);
+        for volume in self.volumes.indices().filter(|_| !is_behind) {
             let Some(own) = self.volumes[volume].own_generation() else { continue };
             let generation = if self.rules.copies().is_alone() {
                 // The cluster refuses such a disk until an operator decides, and so never overwrites it silently.
@@ -184,7 +185,16 @@ impl Resource {
     }
 
     fn begin_period(&mut self, id: CommandId, epoch: u64) {
-        let source = if self.rules.copies().members.is_diskless {
+        let is_behind = self.rules.copies().own_copy.is_behind_in(epoch);
+        if is_behind {
+            self.rules.copies_mut().own_copy.on_promoted_behind();
+            for volume in self.volumes.indices() {
+                self.assign_disk_state(volume, self.volumes[volume].disk_state.min(DiskState::Outdated));
+                // They lack the writes that the disk has missed.
+                self.volumes[volume].checkpoints.lose();
+            }
+        }
+        let source = if self.rules.copies().members.is_diskless || is_behind {
             Source::Choosing { until: self.out.now + SOURCE_WAIT }
         } else {
             Source::Local
@@ -201,7 +211,7 @@ impl Resource {
         for volume in self.volumes.indices() {
             self.rules.copies_mut().volumes[volume].comparisons = Comparisons::default();
             self.rules.copies_mut().update_extent_limit(&self.volumes[volume], volume);
-            if !self.rules.copies().is_alone() {
+            if !self.rules.copies().is_alone() && !is_behind {
                 // The copy set may have changed while the metadata was written.
                 self.volumes[volume].assign_slots(&mut self.out, &self.settings, self.rules.copies().members.copies);
             }

@@ -59,6 +59,7 @@ impl Resource {
         let may_clear_more = view.may_clear_uncompared && !self.rules.copies().may_clear_uncompared();
         self.rules.copies_mut().view = Some(view);
         self.rules.copies_mut().find_member_peers();
+        self.rules.copies_mut().note_grant_without_own_copy();
         // First, because each connection that is closed below completes writes.
         self.rules.copies().close_gate_if_needed(&mut self.lease);
         if self.rules.copies().period.is_some() {

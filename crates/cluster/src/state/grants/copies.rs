@@ -43,6 +43,9 @@ pub struct CopyRecord {
     pub unsynced: BTreeSet<String>,
     /// True from a forced grant, or a start with too few copies, until the in-sync set first reaches the minimum.
     pub is_minimum_waived: bool,
+    /// The node of the latest grant, while its copy is outside the in-sync set. It needs catalog level 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub holder_behind: Option<String>,
 }
 
 /// A log entry that only the record of a multi-copy resource accepts. The holder proposes it.
@@ -133,6 +136,20 @@ impl CopyRecord {
     pub fn can_serve_diskless(&self, record: &Record, node: &str) -> bool {
         let host = self.set.hosts.get(node).filter(|host| host.is_diskless);
         host.is_some_and(|host| self.members_in(record, host.site).next().is_some())
+    }
+
+    /// True if `node` can continue its tenure from another node's copy: it is diskless, or its own copy has fallen behind.
+    #[must_use]
+    pub fn can_continue_without_copy(&self, record: &Record, node: &str) -> bool {
+        let site = self.set.site_of(node).filter(|_| self.holder_behind.as_deref() == Some(node));
+        self.can_serve_diskless(record, node) || site.is_some_and(|it| self.members_in(record, it).next().is_some())
+    }
+
+    /// Updates `holder_behind`, which outlasts the release of the grant.
+    pub(super) fn note_holder(&mut self, record: &Record) {
+        if let Some(Grantee { node, .. }) = &record.holder {
+            self.holder_behind = (self.set.has_copy(node) && !record.counted.contains_key(node)).then(|| node.clone());
+        }
     }
 
     /// The copy record with which a resource starts. `None` unless `record` has no holder, one generation per volume,
@@ -243,7 +260,7 @@ impl CopyRecord {
     }
 
     fn grant(&mut self, record: &mut Record, grantee: &Grantee) -> Result<(), GrantRefusal> {
-        if !record.counted.contains_key(&grantee.node) && !self.can_serve_diskless(record, &grantee.node) {
+        if !record.counted.contains_key(&grantee.node) && !self.can_continue_without_copy(record, &grantee.node) {
             return Err(GrantRefusal::NotCounted(grantee.node.clone()));
         }
         if record.unfit.get(&grantee.node) == Some(&grantee.incarnation) {

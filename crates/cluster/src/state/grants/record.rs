@@ -476,6 +476,9 @@ impl GrantLedger {
             Some(copies) => {
                 let mut changed = copies.clone();
                 changed.apply_grant_entry(&mut record, by, entry, &latest)?;
+                if self.level >= crate::state::catalog::SAFETY_LEVEL {
+                    changed.note_holder(&record);
+                }
                 *copies = changed;
             }
             None => record.apply_entry(by, entry, &latest)?,
