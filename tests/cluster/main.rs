@@ -66,6 +66,7 @@ mod outages;
 mod pacemaker_tools;
 mod partitions;
 mod pauses;
+mod pod_restarts;
 mod policies;
 mod pools;
 mod probes;

@@ -161,6 +161,21 @@ fn ext4_on_nbd_survives_a_third_copy_kills_an_upgrade_and_the_loss_of_its_disk()
     three_copies_keep_their_device("nbd");
 }
 
+fn attachments_outlive_the_pod(front_end: &'static str) {
+    let guest = Guest::boot_on(FAST_COUNTED_TIME, front_end);
+    ["attach_in_pod", "restart_pods_under_load", "pod_does_not_return"].iter().for_each(|step| guest.step(step));
+}
+
+#[test]
+fn attachments_on_ublk_survive_a_pod_restart() {
+    attachments_outlive_the_pod("ublk");
+}
+
+#[test]
+fn attachments_on_nbd_survive_a_pod_restart() {
+    attachments_outlive_the_pod("nbd");
+}
+
 /// Runs steps on a cluster of three nodes with an LVM thin pool.
 fn on_thin_pool(steps: &[&str]) {
     let image = Image::with_modules(&["dm-thin-pool", "dm-snapshot"]).with_program("lvm");

@@ -1,0 +1,86 @@
+//! `shimaid --pod-mode` as the first process of its own PID and mount namespaces. These machines have only FUSE devices;
+//! `ecosystem::local_devices` tests those that outlive the daemon.
+
+use crate::volume_file_systems::Machines;
+
+/// Prints the id of the pod's first process on the machine.
+const FIRST_PROCESS: &str = "pgrep -P $(pgrep -r R,S,D -x unshare)";
+
+/// A cluster whose node alpha runs in a pod.
+fn with_pod(machines: usize) -> Machines {
+    let cluster = Machines::with_count(machines);
+    cluster.sh(0, "mount --make-shared /srv; shimai shutdown");
+    cluster.wait(0, "! pgrep -r R,S,D -x shimaid");
+    start_pod(&cluster);
+    cluster
+}
+
+fn start_pod(cluster: &Machines) {
+    cluster.sh(
+        0,
+        "cd -P /run/shimai/..; rm -f /run/exit
+        (set +e; unshare --pid --fork --mount-proc --propagation slave shimaid --pod-mode --state-dir $PWD/state
+        echo $? >/run/exit) >>shimaid.log 2>&1 &",
+    );
+    cluster.wait(0, "shimai status | grep 'Online: . alpha'");
+}
+
+fn stop_pod(cluster: &Machines) {
+    cluster.sh(0, &format!("kill $({FIRST_PROCESS})"));
+    cluster.wait(0, "test -s /run/exit");
+    cluster.sh(0, "grep -x 0 /run/exit; test -e /run/shimai/replacement.json; ! shimai ready");
+}
+
+/// The ids of alpha's promotions, on which its devices depend.
+fn promotions(cluster: &Machines, volumes: &str) -> String {
+    cluster.sh(0, &format!("cd /run/shimai/resume; grep -o '\"promotion\":[0-9]*' {volumes}"))
+}
+
+#[test]
+fn promotions_continue_with_and_without_a_local_copy_while_a_member_is_offline() {
+    let mut cluster = with_pod(5);
+    cluster.sh(
+        0,
+        "shimai volume create single --size 4M --multi-copy --copies 1 --nodes alpha
+        shimai volume create behind --size 4M --multi-copy --nodes alpha,bravo
+        shimai volume create remote --size 4M --multi-copy --nodes bravo,charlie
+        shimai volume add-copy remote alpha --diskless",
+    );
+    cluster.wait(0, "shimai volume move behind alpha; shimai volume move remote alpha");
+    cluster.power_off(4);
+    cluster.wait(0, "shimai status | grep 'Online: . alpha bravo charlie delta .$'");
+    cluster.sh(
+        0,
+        "shimai detach behind --force; head -c 4M /dev/urandom >/run/written
+        nbdcopy /run/written 'nbd+unix:///behind?socket=/run/shimai/behind.nbd'",
+    );
+    let before = promotions(&cluster, "single behind remote");
+    stop_pod(&cluster);
+    start_pod(&cluster);
+    cluster.sh(0, "shimai wait-resume");
+    cluster.wait(0, "shimai ready");
+    assert_eq!(promotions(&cluster, "single behind remote"), before);
+    cluster.sh(0, "cmp -n 4M /run/written /run/shimai/../state/pools/default/behind*.img");
+}
+
+#[test]
+fn fuse_device_is_flushed_and_the_next_daemon_ends_its_attachment() {
+    let cluster = with_pod(3);
+    cluster.sh(
+        0,
+        "shimai replace-daemon 2>&1 | grep 'restart its pod'
+        shimai volume create data --size 16M --multi-copy --nodes alpha,bravo; mkfs.ext4 -q $(shimai volume attach data)
+        mkdir /srv/data; mount /dev/shimai/data /srv/data; echo cached >/srv/data/file",
+    );
+    stop_pod(&cluster);
+    start_pod(&cluster);
+    cluster.wait(1, "shimai timeline -1 | grep 'attachment of data lost on alpha'");
+    cluster.sh(0, "test ! -L /dev/shimai/data; umount /srv/data");
+    cluster.wait(0, "shimai volume attach data");
+    cluster.sh(0, "mount /dev/shimai/data /srv/data; grep cached /srv/data/file; umount /srv/data");
+
+    // nbdfuse is an orphan, and exits with the attachment.
+    let orphan = format!("pgrep -x nbdfuse -P $({FIRST_PROCESS})");
+    cluster.sh(0, &format!("{orphan}; shimai volume detach data"));
+    cluster.wait(0, &format!("! {orphan}"));
+}
