@@ -105,6 +105,7 @@ impl RaftInstance {
         tasks.spawn(boxed(Arc::clone(&inner).control_elections()));
         tasks.spawn(boxed(Arc::clone(&inner).send_heartbeats(alarm)));
         tasks.spawn(boxed(Arc::clone(&inner).reconcile_voters()));
+        tasks.spawn(boxed(Arc::clone(&inner).prune_connections()));
         tasks.spawn(boxed(Arc::clone(&inner).announce_incarnation()));
         tasks.spawn(boxed(Arc::clone(&inner).record_new_addresses()));
         tasks.spawn(boxed(Arc::clone(&inner).leave_on_failure()));

@@ -13,6 +13,7 @@
 mod addresses;
 mod ballots;
 mod candidacy;
+mod connections;
 mod dispatch;
 mod distance;
 mod election;
@@ -52,6 +53,7 @@ use crate::Boxed;
 pub use addresses::NewAddresses;
 use instance::RaftInstance;
 pub use proposals::{ConfirmError, ProposeError};
+use shimai_cluster::catalog::is_online;
 use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Refusal};
 use shimai_io::clock;
 use shimai_io::task::boxed;
@@ -156,11 +158,12 @@ pub struct MemberStatus {
     pub votes: usize,
     /// Whether the member is leaving the cluster.
     pub is_leaving: bool,
-    /// When the last message from the member arrived. For this member itself, now.
+    /// When the last message from the member arrived. Now for this member itself, and for an online learner to which
+    /// this one needs no connection.
     pub heard: Option<Instant>,
     /// The incarnation that sent that message. The log may not have it yet.
     pub start: Option<Incarnation>,
-    /// The network paths to the member. Empty for this member itself.
+    /// The network paths to the member. Empty for this member itself, and for such a learner.
     pub paths: Vec<PathStatus>,
 }
 
@@ -534,9 +537,9 @@ impl Inner {
         self.transport.tls()
     }
 
-    /// Whether a member is reachable at one of its addresses.
+    /// Whether a member is reachable at one of its addresses, or was online when its idle connections were closed.
     pub(super) fn is_reachable(&self, node: &str) -> bool {
-        self.transport.peers().get(node).is_some_and(|peer| peer.is_up())
+        self.transport.peers().get(node).is_some_and(|peer| peer.is_up() || peer.is_unchecked)
     }
 
     fn other_half(&self) -> Option<String> {
@@ -551,10 +554,15 @@ impl Inner {
         let metrics = self.raft.metrics();
         let voters = ballots::count(metrics.borrow().membership_config.voter_ids());
         let state = Arc::clone(&self.state.borrow());
+        // The leader decides which members are online, so it must not rely on the log for that.
+        let is_follower = !self.channels.leadership.borrow().is_ours();
         let status = |(name, member): (&String, &Member)| {
             let peer = peers.remove(name).unwrap_or_default();
             let (last_contact, start) = match *name == self.node {
                 true => (Some(clock::now()), Some(self.incarnation)),
+                false if peer.is_unchecked && is_follower && is_online(&state, name) => {
+                    (Some(clock::now()), member.incarnation)
+                }
                 false => (peer.last_contact, self.transport.incarnation_of(member.number)),
             };
             let (votes, is_leaving) = (voters.get(&member.number).copied().unwrap_or(0), state.leaving.contains(name));

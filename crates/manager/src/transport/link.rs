@@ -105,6 +105,7 @@ struct TransportLinkState {
     reported: PingReply,
     /// Kept while the link is down.
     round_trips: Option<RoundTrips>,
+    has_failed: bool,
 }
 
 impl MemberLink {
@@ -122,6 +123,7 @@ impl MemberLink {
                 last_contact,
                 reported: PingReply::default(),
                 round_trips: None,
+                has_failed: false,
             }),
         }
     }
@@ -150,6 +152,12 @@ impl MemberLink {
 
     pub(super) fn is_connected(&self) -> bool {
         lock_ignoring_poison(&self.link_state).queue.is_some()
+    }
+
+    /// Whether the first attempt to connect is still in progress.
+    pub(super) fn is_untried(&self) -> bool {
+        let link_state = lock_ignoring_poison(&self.link_state);
+        link_state.queue.is_none() && !link_state.has_failed
     }
 
     /// Queues a request, or returns it if the link is down or its queue is full.
@@ -197,6 +205,7 @@ impl MemberLink {
                 shared.supersede(rejection.makes_store_obsolete());
             }
             let was_up = self.set_down(&node, reason.to_string());
+            shared.attempt_ended.notify_waiters();
             pause = if was_up { RECONNECT_DELAYS.0 } else { (2 * pause).min(RECONNECT_DELAYS.1) };
             sleep(RECONNECT_DELAYS.0).await;
             let _ = timeout(pause - RECONNECT_DELAYS.0, member_connected).await;
@@ -215,6 +224,7 @@ impl MemberLink {
             link_state.state = state;
         }
         (link_state.queue, link_state.requested_at, link_state.reported) = (None, None, PingReply::default());
+        link_state.has_failed = true;
         was_up
     }
 
@@ -237,6 +247,7 @@ impl MemberLink {
         let pending: Mutex<BTreeMap<u64, ReplySender>> = Mutex::default();
         let (queue, mut requests) = mpsc::channel(QUEUE_MAX);
         self.set_up(node, queue.clone(), round_trip);
+        shared.attempt_ended.notify_waiters();
         let reading = async {
             loop {
                 let response = Frame::read(&mut reader, frame::MESSAGE_BYTES_MAX).await?;

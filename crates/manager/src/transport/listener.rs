@@ -25,9 +25,11 @@ use crate::identity::{fingerprint, is_valid_for};
 use shimai_io::task::{boxed, spawn};
 use shimai_io::tcp::{self, StreamOptions};
 
-/// The maximum number of incoming connections: two for each address of each member, and as many again for dead ones not
-/// yet detected.
+/// The maximum number of incoming connections, unless the members need more.
 const CONNECTIONS_MAX: usize = 256;
+
+/// A member needs both lanes and a data connection, and as many again for dead ones that are not detected yet.
+const CONNECTIONS_PER_MEMBER: usize = 6;
 
 /// The maximum number of connections from one IP address, so that one host cannot crowd out the members.
 const CONNECTIONS_PER_HOST_MAX: usize = 32;
@@ -58,7 +60,8 @@ pub(super) async fn listen(shared: Arc<TransportShared>, listener: TcpListener) 
                 Ok((socket, from)) => {
                     let host = from.ip().to_canonical();
                     let of_host = connections.iter().filter(|connection| connection.host == host).count();
-                    if of_host < CONNECTIONS_PER_HOST_MAX && (connections.len() < CONNECTIONS_MAX || evict_non_member(&mut connections)) {
+                    let limit = CONNECTIONS_MAX.max(CONNECTIONS_PER_MEMBER * shared.directory.borrow().members.len());
+                    if of_host < CONNECTIONS_PER_HOST_MAX && (connections.len() < limit || evict_non_member(&mut connections)) {
                         let is_member = Arc::default();
                         let task = tasks.spawn(boxed(serve_connection(Arc::clone(&shared), socket, from, Arc::clone(&is_member))));
                         connections.push(Connection { host, task, is_member });

@@ -12,6 +12,7 @@ mod frame;
 mod handshake;
 mod link;
 mod listener;
+mod on_demand;
 mod ping;
 mod round_trip;
 
@@ -145,6 +146,8 @@ pub(super) struct PeerLinkStatus {
     pub(super) has_leader: bool,
     /// The round-trip time to a majority of the votes that the member reports, while it is connected.
     pub(super) distance: Option<Duration>,
+    /// Whether the connections were closed as idle, so that the other fields say nothing about the member.
+    pub(super) is_unchecked: bool,
 }
 
 impl PeerLinkStatus {
@@ -182,6 +185,8 @@ pub(super) struct Transport {
 /// The state shared by all connections.
 #[derive(Debug)]
 struct TransportShared {
+    /// The runtime of the links. A request from another runtime can start them.
+    runtime: tokio::runtime::Handle,
     tls: TlsSettings,
     local_identity: LocalIdentity,
     heartbeat: Duration,
@@ -200,6 +205,8 @@ struct TransportShared {
     heartbeat_signal: Arc<HeartbeatSignal>,
     /// Signals that a member has connected, so that a connection to it is worth trying at once.
     member_connected: Notify,
+    /// Signals that an outgoing connection was established or has failed.
+    attempt_ended: Notify,
     inbox: mpsc::Sender<IncomingRequest>,
 }
 
@@ -207,8 +214,10 @@ struct TransportShared {
 #[derive(Debug)]
 struct Peer {
     member: Member,
+    /// Empty while the connections are closed as idle.
     links: Vec<Arc<MemberLink>>,
-    _tasks: JoinSet<()>,
+    tasks: JoinSet<()>,
+    usage: on_demand::Usage,
 }
 
 impl Transport {
@@ -225,6 +234,7 @@ impl Transport {
         let (inbox, requests) = mpsc::channel(INBOX_MAX);
         let directory = MemberDirectory { epoch: local_identity.epoch, ..MemberDirectory::default() };
         let shared = Arc::new(TransportShared {
+            runtime: tokio::runtime::Handle::current(),
             tls,
             local_identity,
             heartbeat,
@@ -237,6 +247,7 @@ impl Transport {
             distance: Mutex::default(),
             heartbeat_signal: Arc::default(),
             member_connected: Notify::new(),
+            attempt_ended: Notify::new(),
             inbox,
         });
         let transport = Self { shared, peers: Mutex::default(), listening: Mutex::default() };
@@ -288,7 +299,7 @@ impl Transport {
         let mut peers = lock_ignoring_poison(&self.peers);
         peers.retain(|name, peer| members.get(name).is_some_and(|member| is_same(&peer.member, member)));
         for (name, member) in members.iter().filter(|(name, _)| **name != self.shared.local_identity.node) {
-            peers.entry(name.clone()).or_insert_with(|| Peer::connect(&self.shared, name, member));
+            peers.entry(name.clone()).or_insert_with(|| Peer::new(&self.shared, name, member));
         }
     }
 
@@ -317,9 +328,11 @@ impl Transport {
         body: Vec<u8>,
         limit: Duration,
     ) -> Result<Vec<u8>, CallError> {
+        let began = tokio::time::Instant::now();
+        let _open = self.hold_open(node, lane, began + limit.min(HANDSHAKE_TIMEOUT)).await;
         let (reply, response) = oneshot::channel();
         self.send(node, lane, Outgoing { topic: topic.to_owned(), body, reply })?;
-        match tokio::time::timeout(limit, response).await {
+        match tokio::time::timeout(limit.saturating_sub(began.elapsed()), response).await {
             Ok(Ok(Ok(body))) => Ok(body),
             Ok(Ok(Err(why))) => Err(CallError::Failed { node: node.to_owned(), why: why.to_string() }),
             Ok(Err(_)) => Err(CallError::Lost(node.to_owned())),
@@ -343,6 +356,9 @@ impl Transport {
                 Ok(()) => return Ok(()),
                 Err(back) => request = back,
             }
+        }
+        if peer.is_unchecked(lane) {
+            return Err(unreachable("there is no connection".into()));
         }
         let reasons = peer.status().paths.into_iter().map(|path| match path.state {
             PathState::Down { why } => format!("{}: {why}", path.address),
@@ -414,20 +430,34 @@ impl Transport {
 }
 
 impl Peer {
-    fn connect(shared: &Arc<TransportShared>, name: &str, member: &Member) -> Self {
-        let (mut links, mut tasks) = (Vec::new(), JoinSet::new());
+    fn new(shared: &Arc<TransportShared>, name: &str, member: &Member) -> Self {
+        let (links, tasks, usage) = Default::default();
+        let mut peer = Self { member: member.clone(), links, tasks, usage };
+        peer.connect(shared, name);
+        peer
+    }
+
+    /// Starts the links, unless they exist.
+    fn connect(&mut self, shared: &Arc<TransportShared>, name: &str) {
+        let Self { member, links, tasks, .. } = self;
+        if !links.is_empty() {
+            return;
+        }
         for address in &member.addresses {
             let path_failed = Arc::new(Notify::new());
             for lane in [Lane::Urgent, Lane::Bulk] {
                 let link = Arc::new(MemberLink::new(*address, lane));
                 links.push(Arc::clone(&link));
-                tasks.spawn(boxed(link.stay_connected(Arc::clone(shared), name.to_owned(), Arc::clone(&path_failed))));
+                let task = link.stay_connected(Arc::clone(shared), name.to_owned(), Arc::clone(&path_failed));
+                tasks.spawn_on(boxed(task), &shared.runtime);
             }
         }
-        Self { member: member.clone(), links, _tasks: tasks }
     }
 
     fn status(&self) -> PeerLinkStatus {
+        if self.is_unchecked(Lane::Urgent) {
+            return PeerLinkStatus { is_unchecked: true, ..PeerLinkStatus::default() };
+        }
         let mut status = PeerLinkStatus::default();
         for link in self.links.iter().filter(|link| link.lane == Lane::Urgent) {
             link.add_to(&mut status);
