@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
 use super::distance::CAMPAIGN;
+use super::newcomers::MEMBER_LIST;
 use super::{Inner, MemberCall, URGENT_BYTES_MAX, network};
 use crate::store::from_json;
 use crate::transport::{Caller, IncomingRequest, RequestFailure};
@@ -61,6 +62,7 @@ impl Inner {
                 self.campaign(node).await;
                 Ok(Vec::new())
             }
+            (Caller::Member(_), MEMBER_LIST) => encode(&self.state.borrow().members),
             (Caller::Newcomer, "join") => encode(&self.admit(&decode(body)?).await.map_err(failed)?),
             (Caller::Returning(node), "return") => encode(&self.readmit(node, &decode(body)?).await.map_err(failed)?),
             _ => Err(RequestFailure::Forbidden { caller: caller.clone(), topic: topic.into() }),

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::network::Network;
+use super::newcomers::with_newcomers;
 use super::{Channels, Inner, Settings, StartError};
 use crate::heartbeat::HeartbeatSignal;
 use crate::identity::{Identity, TlsSettings};
@@ -100,7 +101,9 @@ impl RaftInstance {
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(boxed(Arc::clone(&inner).serve_requests(requests)));
-        tasks.spawn(boxed(Arc::clone(&inner).track_members(members)));
+        let (reporter, reported) = watch::channel(BTreeMap::new());
+        tasks.spawn(boxed(Arc::clone(&inner).ask_for_newcomers(reporter)));
+        tasks.spawn(boxed(Arc::clone(&inner).track_members(members, reported)));
         tasks.spawn(boxed(Arc::clone(&inner).track_leadership()));
         tasks.spawn(boxed(Arc::clone(&inner).control_elections()));
         tasks.spawn(boxed(Arc::clone(&inner).send_heartbeats(alarm)));
@@ -124,22 +127,34 @@ impl Inner {
         self.log.close();
     }
 
-    /// Keeps the transport's member list in step with the log.
-    async fn track_members(self: Arc<Self>, members: watch::Sender<BTreeMap<String, Member>>) {
+    /// Keeps the transport's member list in step with the log, and with the newcomers that a peer has `reported`.
+    async fn track_members(
+        self: Arc<Self>,
+        members: watch::Sender<BTreeMap<String, Member>>,
+        mut reported: watch::Receiver<BTreeMap<String, Member>>,
+    ) {
         let mut state = self.state.clone();
         let mut new_addresses = self.channels.new_addresses.subscribe();
         new_addresses.mark_changed();
-        let mut has_caught_up = false;
+        let (mut known, mut has_caught_up) = (members.borrow().clone(), false);
+        let mut seen_number = None;
         loop {
             let latest = Arc::clone(&state.borrow_and_update());
             self.transport.require_catalog_of(&latest);
             has_caught_up |= has_reached(&latest.members, self.number);
-            if has_caught_up && !latest.members.is_empty() && *members.borrow() != latest.members {
-                members.send_replace(latest.members.clone());
-                self.transport.update_members(&new_addresses.borrow().added_to(&latest.members));
+            let is_new = has_caught_up && !latest.members.is_empty() && known != latest.members;
+            if is_new {
+                known.clone_from(&latest.members);
             }
+            if seen_number.replace(latest.last_number) != Some(latest.last_number) || is_new {
+                let all = with_newcomers(&known, latest.last_number, &reported.borrow());
+                members.send_replace(all.clone());
+                self.transport.update_members(&new_addresses.borrow().added_to(&all));
+            }
+            drop(latest);
             tokio::select! {
                 result = state.changed() => if result.is_err() { return },
+                Ok(()) = reported.changed() => seen_number = None,
                 Ok(()) = new_addresses.changed() => {
                     self.transport.update_members(&new_addresses.borrow().added_to(&members.borrow()));
                 }

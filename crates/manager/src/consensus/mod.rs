@@ -21,6 +21,7 @@ mod instance;
 mod lost_peer;
 mod maintenance;
 mod network;
+mod newcomers;
 mod proposals;
 mod term;
 #[cfg(test)]

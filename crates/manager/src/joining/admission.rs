@@ -16,10 +16,10 @@ use shimai_io::random::fill_random;
 use shimai_model::time::Instant;
 
 /// The maximum number of unexpired tokens.
-const INVITATIONS_MAX: usize = 64;
+const INVITATIONS_MAX: usize = 128;
 
 /// The number of retries for a member number that a concurrent join has taken.
-const ATTEMPTS_MAX: usize = 8;
+const ATTEMPTS_MAX: usize = INVITATIONS_MAX;
 
 /// The reason why a node cannot be admitted.
 #[derive(Debug, Error)]
