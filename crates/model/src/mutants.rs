@@ -388,6 +388,12 @@ pub enum Mutant {
     IgnoreBitmapChecksum = 371,
     /// A release without checksums keeps the anchor, so that the next one trusts a stale table.
     OlderSoftwareKeepsAnchor = 372,
+    /// The replies of learners count when a leader confirms that it may renew leases.
+    LearnersConfirmLeader = 400,
+    /// A voter that is lost keeps its vote although a learner could take it.
+    LostVoterKeepsVote = 401,
+    /// The choice of the voters ignores the zones.
+    VotersIgnoreZones = 402,
     /// A plan can demote the node that has a volume attached.
     AttachmentPinsNothing = 260,
     /// An attachment stays when another node gets the grant.

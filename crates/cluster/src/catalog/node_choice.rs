@@ -12,11 +12,9 @@ use super::create::{PAIR, check_node, check_pool_on, check_room, check_schedulab
 use super::{CatalogError, Edit, NewVolume, NodeOffers, Snapshot, Volume, copy_pool, is_online};
 use crate::configuration::Configuration;
 use crate::scheduler::effective;
+use crate::state::voting::ZONE_ATTRIBUTE;
 use crate::state::{ClusterState, MemberKind};
 use shimai_model::error_kind::ErrorKind;
-
-/// The permanent node attribute that names a node's failure domain.
-const ZONE_ATTRIBUTE: &str = "zone";
 
 /// The nodes that could take a disk of one volume.
 struct Candidates {

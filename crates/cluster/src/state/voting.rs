@@ -11,6 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::is_asynchronous;
 use crate::state::{ClusterState, MemberKind, VOTES_MAX};
+use shimai_model::mutants::Mutant;
+
+/// The node attribute that names a node's failure zone. Voters and copies are spread over the zones.
+pub(crate) const ZONE_ATTRIBUTE: &str = "zone";
 
 /// Asynchronous sites keep enough votes for this many voters, because fewer survive no failure.
 const VOTERS_MIN: usize = 3;
@@ -53,17 +57,24 @@ impl VotingChange {
 pub fn choose(state: &ClusterState, current: &Votes, available: &BTreeSet<String>) -> Votes {
     let (serving, remote) = hosts_by_site(state);
     let mut ranked: Vec<&String> = state.members.keys().filter(|name| !state.leaving.contains(*name)).collect();
-    ranked.sort_by_key(|name| {
-        let (member, is_absent) = (&state.members[*name], !available.contains(*name));
-        let is_new = current.get(*name).is_none_or(|votes| *votes == 0);
-        let purpose = (remote.contains(*name), member.kind != MemberKind::Arbiter, !serving.contains(*name));
+    // `neighbours` is the number of voters that the member's zone has already.
+    let rank = |name: &String, neighbours: usize| {
+        let member = &state.members[name];
+        let is_absent = !available.contains(name) && !Mutant::LostVoterKeepsVote.active();
+        let is_new = current.get(name).is_none_or(|votes| *votes == 0);
+        let purpose = (remote.contains(name), member.kind != MemberKind::Arbiter, neighbours, !serving.contains(name));
         (is_absent, is_absent && is_new, purpose, is_new, member.number)
-    });
+    };
+    ranked.sort_by_cached_key(|name| rank(name, 0));
     let mut votes: Votes =
         ranked.iter().map(|name| ((*name).clone(), state.votes.get(*name).copied().unwrap_or(0))).collect();
-    let free = state.catalog().voters_max.unwrap_or(usize::MAX).saturating_sub(voter_count(&votes));
-    let automatic: Vec<&String> =
-        ranked.iter().copied().filter(|name| !state.votes.contains_key(*name)).take(free).collect();
+    let mut automatic: Vec<&String> = ranked.iter().copied().filter(|name| !state.votes.contains_key(*name)).collect();
+    if let Some(limit) = state.catalog().voters_max {
+        // Four voters survive no more failures than three, and leave no learner to replace a lost one.
+        let possible = voter_count(&votes) + automatic.len();
+        let limit = if possible < limit { VOTERS_MIN } else { limit };
+        automatic = spread_over_zones(state, &votes, automatic, limit, rank);
+    }
     votes.extend(automatic.iter().map(|name| ((*name).clone(), 1)));
 
     let surplus = blocking_votes(&votes, |name| remote.contains(name));
@@ -77,6 +88,33 @@ pub fn choose(state: &ClusterState, current: &Votes, available: &BTreeSet<String
         votes.extend(ranked.first().map(|name| ((*name).clone(), 1)));
     }
     votes
+}
+
+/// Picks the best of the `candidates`, one at a time, until they and the members with `fixed` votes are `limit` voters. All members
+/// without a zone count as one zone.
+fn spread_over_zones<'a, Rank: Ord>(
+    state: &ClusterState,
+    fixed: &Votes,
+    mut candidates: Vec<&'a String>,
+    limit: usize,
+    rank: impl Fn(&String, usize) -> Rank,
+) -> Vec<&'a String> {
+    let nodes = state.configuration().into_iter().flat_map(|configuration| &configuration.nodes);
+    let zones: BTreeMap<&str, &String> =
+        nodes.filter_map(|node| Some((node.name.as_str(), node.attributes.get(ZONE_ATTRIBUTE)?))).collect();
+    let zone = |name: &str| zones.get(name).filter(|_| !Mutant::VotersIgnoreZones.active());
+    let mut taken: Vec<_> = fixed.iter().filter(|(_, votes)| **votes > 0).map(|(name, _)| zone(name)).collect();
+    let mut chosen = Vec::new();
+    while taken.len() < limit {
+        let neighbours = |own| taken.iter().filter(|other| **other == own).count();
+        let Some(best) = candidates.iter().copied().min_by_key(|name| rank(name, neighbours(zone(name)))) else {
+            break;
+        };
+        candidates.retain(|name| *name != best);
+        taken.push(zone(best));
+        chosen.push(best);
+    }
+    chosen
 }
 
 /// The volumes that stop if their asynchronous sites are lost, because the other members have no majority of `votes`.
@@ -178,6 +216,30 @@ mod tests {
         assert_eq!(["", "d", "a", "cde"].map(|absent| chosen(&state, "abd", absent)), ["abd", "abc", "bcd", "abd"]);
         state.members.get_mut("e").unwrap().kind = MemberKind::Arbiter;
         assert_eq!(chosen(&state, "abd", ""), "abe");
+    }
+
+    #[test]
+    fn limited_voters_are_spread_over_the_zones_and_replaced_within_their_zone() {
+        let mut state = Sample::with_copies("a b", 1, "a").state;
+        commit(&mut state, VotingChange::Limit(Some(5)));
+        for ((number, name), voters) in (3..).zip('c'..='g').zip(["abc", "abc", "abcde", "abcde", "abcde"]) {
+            state.members.insert(name.into(), Member { number, ..state.members["a"].clone() });
+            assert_eq!(chosen(&state, "", ""), voters);
+        }
+        let mut edit = Edit::new(&state, Timestamp(0), 1);
+        for (node, zone) in ('a'..).zip("xxxyyzz".chars()) {
+            edit.configure(&format!("node attribute {node} zone={zone}"), "").unwrap();
+        }
+        let entry = edit.into_entry(2, "a").unwrap();
+        state.apply(LeaderId::default(), &entry).unwrap();
+        assert_eq!(
+            ["abcde", "abcdef", "abdfg"].map(|current| chosen(&state, current, "")),
+            ["abdef", "abdef", "abdfg"]
+        );
+        commit(&mut state, VotingChange::Limit(Some(3)));
+        assert_eq!(["", "f", "fg"].map(|absent| chosen(&state, "adf", absent)), ["adf", "adg", "abd"]);
+        set(&mut state, "c", Some(1));
+        assert_eq!(chosen(&state, "adf", ""), "cdf");
     }
 
     #[test]
