@@ -99,7 +99,7 @@ impl Manager {
         }
         let _ = tokio::time::timeout(TAKEOVER_TIMEOUT, self.wait_for_plan()).await;
         let releases_vote = async {
-            while self.is_one_of_two_voters() {
+            while self.is_one_of_two_voters() || self.consensus.is_passing_vote_on() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };

@@ -29,7 +29,7 @@ const LAG_MAX: u64 = 16;
 const ABSENT_AFTER: Duration = Duration::from_millis(1500);
 
 /// The silence after which another member may get a voter's vote.
-const REPLACE_AFTER: Duration = Duration::from_secs(10);
+const REPLACE_AFTER: Duration = Duration::from_secs(3);
 
 /// How long a distant leader stays, so that it completes the failover for which it was elected.
 const TRANSFER_AFTER: Duration = Duration::from_secs(5);
@@ -63,6 +63,16 @@ impl Consensus {
     /// The votes in force, and those that the rules in `state` ask for.
     pub(crate) fn voting_view(&self, state: &ClusterState) -> VotingView {
         self.inner().voting_view(state)
+    }
+
+    /// Whether a learner has yet to take the vote of this member, which is shutting down. A leader keeps its own vote to the end.
+    pub(crate) fn is_passing_vote_on(&self) -> bool {
+        let state = self.latest();
+        let view = self.voting_view(&state);
+        let has_surplus_vote = view.current.get(self.node()) > view.wanted.get(self.node());
+        let is_change_due = !view.is_committed || view.present.iter().any(|name| view.lacks_votes(name));
+        let is_leader = self.leadership().borrow().is_ours();
+        state.catalog().voters_max.is_some() && has_surplus_vote && (is_change_due || !is_leader)
     }
 }
 
@@ -161,7 +171,13 @@ impl Inner {
     }
 
     fn stays_member(&self, change: &ChangeMembers<u64, EmptyNode>) -> bool {
-        matches!(change, ChangeMembers::RemoveVoters(voters) if voters.is_subset(&wanted_nodes(&self.state.borrow())))
+        let wanted = wanted_nodes(&self.state.borrow());
+        let membership = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        match change {
+            ChangeMembers::RemoveVoters(voters) => voters.is_subset(&wanted),
+            ChangeMembers::ReplaceAllVoters(_) => membership.voter_ids().all(|voter| wanted.contains(&voter)),
+            _ => false,
+        }
     }
 }
 
@@ -219,7 +235,15 @@ fn next_step(state: &ClusterState, view: &VotingView, metrics: &RaftMetrics<u64,
         .collect();
     if let Some(first) = due.iter().find(has_log) {
         let all = due.iter().filter(|ballot| ballots::member(**ballot) == ballots::member(*first));
-        return Some(VoterStep::Change(ChangeMembers::AddVoterIds(all.copied().collect())));
+        // A lost voter leaves in the same change. With both in the set, the majority would depend on the new voter.
+        let change = match voters.iter().find(|ballot| !should_vote(ballot) && !is_present(ballot)) {
+            Some(lost) => {
+                let others = voters.iter().filter(|ballot| ballots::member(**ballot) != ballots::member(*lost));
+                ChangeMembers::ReplaceAllVoters(others.chain(all).copied().collect())
+            }
+            None => ChangeMembers::AddVoterIds(all.copied().collect()),
+        };
+        return Some(VoterStep::Change(change));
     }
     // A member loses its vote after its replacement has one, and the leader after it has transferred the leadership.
     let (staying, demoted): (BTreeSet<u64>, BTreeSet<u64>) =
@@ -309,6 +333,8 @@ mod tests {
         assert_eq!(step("c", &[1, 2, 4], &[(3, 99)], ""), None, "the member stays a learner");
         assert_eq!(step("c", &[1, 2, 3], &[(4, 20)], ""), None, "its replacement lacks the log");
         assert_eq!(step("c", &[1, 2, 3], &[(4, 99)], "bd"), None, "the majority needs its vote");
+        let exchange = VoterStep::Change(ChangeMembers::ReplaceAllVoters(set(&[1, 2, 4])));
+        assert_eq!(step("c", &[1, 2, 3], &[(4, 99)], "c"), Some(exchange), "a lost voter is replaced in one change");
         assert_eq!(step("a", &[1, 2, 3, 4], &[], ""), None, "the member is the leader");
     }
 
