@@ -1,0 +1,9 @@
+//! The work of the Controller service: volumes and snapshots in the catalog.
+
+mod capacity;
+mod create;
+mod page;
+mod snapshots;
+mod volumes;
+
+pub(crate) use self::volumes::{condition, topology};

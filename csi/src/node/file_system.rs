@@ -1,0 +1,75 @@
+//! Probes, creates, mounts and grows file systems with the programs of util-linux, e2fsprogs and xfsprogs.
+
+use std::path::Path;
+
+use tokio::process::Command;
+
+use super::device::Device;
+use super::host::{HostError, run};
+use crate::request::FileSystem;
+
+/// The label of the driver's file systems. It distinguishes an interrupted mkfs from data that an operator has copied in.
+const LABEL: &str = "shimai-csi";
+
+/// The exit code of blkid for a device without a signature, and for one that cannot be read.
+const BLKID_NOTHING_FOUND: i32 = 2;
+
+/// What blkid has found on a device.
+pub(super) struct Signature {
+    /// The type of the file system, container or partition table.
+    pub(super) kind: String,
+    pub(super) is_from_driver: bool,
+}
+
+pub(super) async fn probe(device: &Device) -> Result<Option<Signature>, HostError> {
+    let output = match run(Command::new("blkid").args(["--probe", "--output", "export"]).arg(&device.path)).await {
+        Err(error) if error.exit_code() == Some(BLKID_NOTHING_FOUND) => return Ok(None),
+        output => output?,
+    };
+    let field = |prefix| output.lines().find_map(|line| line.strip_prefix(prefix));
+    let kind = field("TYPE=").or_else(|| field("PTTYPE="));
+    Ok(kind.map(|kind| Signature { kind: kind.into(), is_from_driver: field("LABEL=") == Some(LABEL) }))
+}
+
+/// Creates a file system, and makes it durable.
+pub(super) async fn create(device: &Device, kind: FileSystem) -> Result<(), HostError> {
+    // The volume may grow a lot, and its next device may have larger sectors. A new volume has nothing to discard.
+    let (program, options): (_, &[_]) = match kind {
+        FileSystem::Ext4 => ("mkfs.ext4", &["-F", "-T", "default", "-b", "4096", "-m", "0", "-E", "nodiscard"]),
+        FileSystem::Xfs => ("mkfs.xfs", &["-f", "-s", "size=4096", "-K"]),
+    };
+    run(Command::new(program).args(["-q", "-L", LABEL]).args(options).arg(&device.path)).await?;
+    device.flush().await
+}
+
+/// Makes the repairs that need no operator. It scans ext4 only if the kernel has recorded an error there.
+pub(super) async fn check(device: &Device, kind: FileSystem) -> Result<(), HostError> {
+    if kind == FileSystem::Xfs {
+        return Ok(());
+    }
+    match run(Command::new("e2fsck").arg("-p").arg(&device.path)).await {
+        Err(corrected) if matches!(corrected.exit_code(), Some(1..=3)) => tracing::warn!("{corrected}"),
+        result => drop(result?),
+    }
+    Ok(())
+}
+
+pub(super) async fn mount(device: &Device, kind: FileSystem, flags: &[String], path: &Path) -> Result<(), HostError> {
+    let default = match kind {
+        FileSystem::Ext4 => "errors=remount-ro",
+        // A clone has the UUID of its source, and a failed mount of the same volume may still exist.
+        FileSystem::Xfs => "nouuid",
+    };
+    let options = [&[default.to_owned()], flags].concat().join(",");
+    run(Command::new("mount").args(["-t", kind.name(), "-o", &options]).arg(&device.path).arg(path)).await.map(drop)
+}
+
+/// Grows the file system that is mounted at `path` to the size of its device.
+///
+/// ext4 is never grown while it is unmounted, because that does not use the journal and would not survive a crash.
+pub(super) async fn grow(device: &Device, kind: FileSystem, path: &Path) -> Result<(), HostError> {
+    match kind {
+        FileSystem::Ext4 => run(Command::new("resize2fs").arg(&device.path)).await.map(drop),
+        FileSystem::Xfs => run(Command::new("xfs_growfs").arg("-d").arg(path)).await.map(drop),
+    }
+}

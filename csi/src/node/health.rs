@@ -1,0 +1,103 @@
+//! NodeGetVolumeStats, and the list of failed mounts.
+
+use std::path::{Path, PathBuf};
+
+use nix::sys::statvfs::statvfs;
+use tonic::Status;
+
+use super::attachment::failed_device;
+use super::device::Device;
+use super::host::{HostError, on_path};
+use super::mounts;
+use super::records::Record;
+use crate::Driver;
+use crate::controller::condition;
+use crate::exclusion::Subject;
+use crate::proto::csi::volume_usage::Unit;
+use crate::proto::csi::{NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, VolumeCondition, VolumeUsage};
+use crate::request::{self, quoted, signed};
+
+impl Driver {
+    /// The volume and the target path of each publication on this node whose attachment has ended.
+    ///
+    /// # Errors
+    /// The daemon does not reply or has no quorum, so that the devices may only be paused.
+    pub async fn failed_targets(&self) -> Result<Vec<(String, PathBuf)>, Status> {
+        // The records are read first, so that none is newer than the attachments.
+        let records = self.records().all().await?;
+        if records.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (attachments, mut failed) = (self.attachments().await?, Vec::new());
+        for (volume, record) in records {
+            for (path, target) in record.targets {
+                if attachments.get(&volume).is_none_or(|it| it.id != target.attachment)
+                    && mounts::at(&path).await?.is_some()
+                    // The path may have been published again meanwhile.
+                    && self.records().load(&volume).await?.is_some_and(|it| it.targets.get(&path) == Some(&target))
+                {
+                    failed.push((volume.clone(), path));
+                }
+            }
+        }
+        Ok(failed)
+    }
+
+    pub(crate) async fn statistics(
+        &self,
+        request: NodeGetVolumeStatsRequest,
+    ) -> Result<NodeGetVolumeStatsResponse, Status> {
+        request::required("volume_path", &request.volume_path)?;
+        let volume = request::volume(&request.volume_id)?;
+        self.exclusively("NodeGetVolumeStats", Subject::Statistics(volume.clone()), |driver| async move {
+            let (record, path) = driver.find_at(&volume, &request.volume_path).await?;
+            let mut condition = match driver.daemon().volume(&volume).await {
+                Ok(view) if view.attachment.as_ref().map(|it| it.id) == record.attachment_at(&path) => condition(&view),
+                Ok(_) => abnormal(failed_device(&volume)),
+                Err(error) => abnormal(error.message().into()),
+            };
+            let measured = match record.is_block {
+                true if path == record.staging_path => Ok(Vec::new()),
+                true => Device::open(&path).await.map(|it| vec![usage(Unit::Bytes, it.size, 0, 0)]),
+                false => file_system_usage(&path).await,
+            };
+            if let Err(error) = &measured {
+                condition = abnormal(format!("{error}; {}", condition.message));
+            }
+            // The kubelet drops a reply without a usage, and its condition too.
+            let usage = measured.unwrap_or_else(|_| vec![usage(Unit::Bytes, 0, 0, 0)]);
+            Ok(NodeGetVolumeStatsResponse { usage, volume_condition: Some(condition) })
+        })
+        .await
+    }
+
+    /// The record of a volume that is staged or published at a path, and that path as the record spells it.
+    pub(super) async fn find_at(&self, volume: &str, text: &str) -> Result<(Record, PathBuf), Status> {
+        let path = mounts::resolve(Path::new(text)).await?;
+        if let Some(record) = self.records().load(volume).await?.filter(|it| it.attachment_at(&path).is_some())
+            && (record.is_block && path == record.staging_path || mounts::at(&path).await?.is_some())
+        {
+            return Ok((record, path));
+        }
+        Err(Status::not_found(format!("{volume} is neither staged nor published at {}", quoted(text))))
+    }
+}
+
+async fn file_system_usage(path: &Path) -> Result<Vec<VolumeUsage>, HostError> {
+    // An XFS that has shut down fails `stat`, but not `statvfs`.
+    let found = on_path("examine", path, |path| path.metadata().and_then(|_| Ok(statvfs(path)?))).await?;
+    let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
+    let used_blocks = found.blocks().saturating_sub(found.blocks_free());
+    Ok(vec![
+        usage(Unit::Bytes, bytes(found.blocks()), bytes(used_blocks), bytes(found.blocks_available())),
+        usage(Unit::Inodes, found.files(), found.files().saturating_sub(found.files_free()), found.files_free()),
+    ])
+}
+
+fn usage(unit: Unit, total: u64, used: u64, available: u64) -> VolumeUsage {
+    VolumeUsage { unit: unit.into(), total: signed(total), used: signed(used), available: signed(available) }
+}
+
+fn abnormal(message: String) -> VolumeCondition {
+    VolumeCondition { abnormal: true, message }
+}

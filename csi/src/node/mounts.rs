@@ -1,0 +1,126 @@
+//! The mount table, bind mounts and unmounting. Nothing here reads a mounted file system, which may have failed or hang.
+
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+use nix::mount::{MntFlags, umount2};
+use nix::sys::stat::makedev;
+use tokio::process::Command;
+
+use super::host::{HostError, if_found, on_path, run};
+use crate::request::FileSystem;
+
+/// One line of the mount table.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Mount {
+    pub(super) path: PathBuf,
+    /// The device number of the file system.
+    pub(super) device: u64,
+    /// `None` for any other file system, such as that of a device node.
+    pub(super) kind: Option<FileSystem>,
+}
+
+pub(super) async fn table() -> Result<Vec<Mount>, HostError> {
+    let bytes = on_path("read", Path::new("/proc/self/mountinfo"), |path| fs::read(path)).await?;
+    Ok(String::from_utf8_lossy(&bytes).lines().filter_map(parse_line).collect())
+}
+
+/// The topmost mount at a path from [`resolve`].
+pub(super) async fn at(path: &Path) -> Result<Option<Mount>, HostError> {
+    Ok(table().await?.into_iter().rfind(|mount| mount.path == path))
+}
+
+/// Spells a mount point as the mount table does. The kubelet's directory is often a symbolic link.
+pub(super) async fn resolve(path: &Path) -> Result<PathBuf, HostError> {
+    on_path("resolve", path, |path| {
+        let Some((parent, name)) = path.parent().zip(path.file_name()) else { return Ok(path.into()) };
+        Ok(if_found(parent.canonicalize())?.unwrap_or_else(|| parent.into()).join(name))
+    })
+    .await
+}
+
+/// Creates a directory or an empty file to mount on, unless it exists. The parent must exist.
+pub(super) async fn create_point(path: &Path, is_file: bool) -> Result<(), HostError> {
+    on_path("create the mount point", path, move |path| match if_found(path.symlink_metadata())? {
+        // The mount would appear under another path, and never be found again.
+        Some(existing) if existing.is_symlink() => Err(std::io::Error::other("it is a symbolic link")),
+        Some(_) => Ok(()),
+        None if is_file => fs::File::create_new(path).map(drop),
+        None => fs::create_dir(path),
+    })
+    .await
+}
+
+/// Unmounts and removes a mount point. It never removes data.
+pub(super) async fn remove_point(path: &Path) -> Result<(), HostError> {
+    unmount(path).await?;
+    on_path("remove the mount point", path, |path| match if_found(path.symlink_metadata())? {
+        Some(found) if found.is_file() && found.len() == 0 => fs::remove_file(path),
+        Some(_) => fs::remove_dir(path),
+        None => Ok(()),
+    })
+    .await
+}
+
+/// Removes all mounts at a path. A lazy unmount would report success before the data is written.
+pub(super) async fn unmount(path: &Path) -> Result<(), HostError> {
+    while at(path).await?.is_some() {
+        on_path("unmount", path, |path| Ok(umount2(path, MntFlags::UMOUNT_NOFOLLOW)?)).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn bind(source: &Path, target: &Path) -> Result<(), HostError> {
+    run(Command::new("mount").arg("--bind").args([source, target])).await.map(drop)
+}
+
+/// Makes a bind mount that is read-only from the start, through a temporary one at `scratch`.
+///
+/// A remount of the target would not propagate from the driver's container to the host.
+pub(super) async fn bind_read_only(source: &Path, scratch: &Path, target: &Path) -> Result<(), HostError> {
+    create_point(scratch, false).await?;
+    let bound = async {
+        bind(source, scratch).await?;
+        run(Command::new("mount").args(["-o", "remount,bind,ro"]).arg(scratch)).await?;
+        crate::crash_point::crash_point("publish:prepared");
+        bind(scratch, target).await
+    };
+    bound.await.and(remove_point(scratch).await)
+}
+
+fn parse_line(line: &str) -> Option<Mount> {
+    let (mount, file_system) = line.split_once(" - ")?;
+    let (mut mount, mut file_system) = (mount.split(' '), file_system.split(' '));
+    let (major, minor) = mount.nth(2)?.split_once(':')?;
+    Some(Mount {
+        device: makedev(major.parse().ok()?, minor.parse().ok()?),
+        path: unescape(mount.nth(1)?)?,
+        kind: FileSystem::parse(file_system.next()?),
+    })
+}
+
+/// The kernel writes white space and backslashes as a backslash and three octal digits.
+fn unescape(text: &str) -> Option<PathBuf> {
+    let mut parts = text.split('\\');
+    let mut bytes = Vec::from(parts.next()?);
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(3)?;
+        bytes.push(u8::from_str_radix(digits, 8).ok()?);
+        bytes.extend(rest.bytes());
+    }
+    Some(OsString::from_vec(bytes).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_with_escapes_and_optional_fields_is_parsed() {
+        let line = r"40 25 7:3 / /a\040-\040b\134040 ro shared:1 master:2 - ext4 /dev/loop3 rw,errors=remount-ro";
+        let (path, kind) = (r"/a - b\040".into(), Some(FileSystem::Ext4));
+        assert_eq!(parse_line(line), Some(Mount { path, device: makedev(7, 3), kind }));
+    }
+}

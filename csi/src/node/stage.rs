@@ -1,0 +1,219 @@
+//! NodeStageVolume and NodeUnstageVolume.
+
+use std::path::Path;
+
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
+
+use super::attachment::{Attachment, RETRY_INTERVAL};
+use super::device::Device;
+use super::records::Record;
+use super::{file_system, mounts};
+use crate::Driver;
+use crate::crash_point::crash_point;
+use crate::exclusion::Subject;
+use crate::proto::csi::{NodeStageVolumeRequest, NodeUnstageVolumeRequest};
+use crate::request::{self, Access, Capability, FileSystem};
+
+impl Driver {
+    pub(crate) async fn stage(&self, request: NodeStageVolumeRequest) -> Result<(), Status> {
+        let path = request::path("staging_target_path", &request.staging_target_path)?;
+        let access = Capability::for_node(request.volume_capability.as_ref(), false)?.access;
+        let volume = request::volume(&request.volume_id)?;
+        self.exclusively("NodeStageVolume", Subject::Mounts(volume.clone()), |driver| async move {
+            let path = mounts::resolve(&path).await?;
+            let staging = Staging { driver: &driver, volume: &volume, path: &path, access: &access };
+            let (_, attachment) = staging.ensure(Instant::now() + driver.attach_wait()).await?;
+            // A clone can be larger than its source. The data is usable even if this fails.
+            if let Err(error) = super::expand::fill_device(&volume, &attachment, &path).await {
+                tracing::warn!("{}", error.message());
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Needs neither a record nor a working device, nor that the volume still exists.
+    pub(crate) async fn unstage(&self, request: NodeUnstageVolumeRequest) -> Result<(), Status> {
+        let path = request::path("staging_target_path", &request.staging_target_path)?;
+        let Some(volume) = request::possible_volume(&request.volume_id)? else { return Ok(()) };
+        self.exclusively("NodeUnstageVolume", Subject::Mounts(volume.clone()), |driver| async move {
+            let path = mounts::resolve(&path).await?;
+            match driver.records().load(&volume).await? {
+                Some(record) if record.staging_path != path => return Ok(()),
+                Some(record) => check_unpublished(&volume, &record).await?,
+                None => {}
+            }
+            if !driver.belongs_to_other_volume(&volume, &path).await? {
+                driver.unmount_staged(&volume, &path).await?;
+            }
+            crash_point("unstage:unmounted");
+            driver.detach(&volume).await?;
+            crash_point("unstage:detached");
+            Ok(driver.records().remove(&volume).await?)
+        })
+        .await
+    }
+
+    /// Whether only the record of another volume has this path.
+    pub(super) async fn belongs_to_other_volume(&self, volume: &str, path: &Path) -> Result<bool, Status> {
+        let mut records = self.records().all().await?;
+        records.retain(|_, record| record.attachment_at(path).is_some());
+        Ok(!records.is_empty() && !records.contains_key(volume))
+    }
+
+    async fn unmount_staged(&self, volume: &str, path: &Path) -> Result<(), Status> {
+        mounts::remove_point(&self.records().scratch_path(volume).await?).await?;
+        Ok(mounts::unmount(path).await?)
+    }
+}
+
+async fn check_unpublished(volume: &str, record: &Record) -> Result<(), Status> {
+    let Some(mount) = mounts::table().await?.into_iter().find(|it| record.targets.contains_key(&it.path)) else {
+        return Ok(());
+    };
+    let message = format!("{volume} is still published at {}; unpublish it first", mount.path.display());
+    Err(Status::failed_precondition(message))
+}
+
+/// How a caller wants a volume staged.
+pub(super) struct Staging<'a> {
+    pub(super) driver: &'a Driver,
+    pub(super) volume: &'a str,
+    pub(super) path: &'a Path,
+    pub(super) access: &'a Access,
+}
+
+impl Staging<'_> {
+    /// Stages the volume unless it is staged on a working device. It waits for the cluster until `deadline`.
+    pub(super) async fn ensure(&self, deadline: Instant) -> Result<(Record, Attachment), Status> {
+        let Self { driver, volume, path, .. } = *self;
+        let (current, mount) = (self.current_attachment(deadline).await?, mounts::at(path).await?);
+        let earlier = match (driver.records().load(volume).await?, &mount) {
+            (None, Some(mount)) => Some(self.adopt(mount, current.as_ref()).await?),
+            (earlier, _) => earlier,
+        };
+        if let Some(record) = &earlier {
+            self.check_compatible(record, mount.as_ref())?;
+            match current.filter(|it| it.id == record.attachment && (record.is_block || mount.is_some())) {
+                Some(attachment) => return Ok((record.clone(), attachment)),
+                None => driver.unmount_staged(volume, path).await?,
+            }
+        }
+        let (attachment, awaits_format) = driver.attach(volume, deadline).await?;
+        crash_point("stage:attached");
+        let mut record = self.new_record(&attachment);
+        // The targets of an earlier attachment stay failed until they are unpublished.
+        record.targets.extend(earlier.iter().flat_map(|it| it.targets.clone()));
+        match self.set_up(&attachment, awaits_format, &record).await {
+            Ok(()) => Ok((record, attachment)),
+            Err(error) => Err(self.undo(error, earlier.is_some()).await),
+        }
+    }
+
+    async fn current_attachment(&self, deadline: Instant) -> Result<Option<Attachment>, Status> {
+        loop {
+            match self.driver.attachments().await {
+                Err(error) if error.code() == Code::Unavailable && Instant::now() < deadline => {
+                    sleep(RETRY_INTERVAL).await
+                }
+                result => return Ok(result?.remove(self.volume)),
+            }
+        }
+    }
+
+    fn new_record(&self, attachment: &Attachment) -> Record {
+        let is_block = *self.access == Access::Block;
+        Record { staging_path: self.path.into(), attachment: attachment.id, is_block, targets: Default::default() }
+    }
+
+    /// Records a mount whose record was deleted, if it is on the volume's device.
+    async fn adopt(&self, mount: &mounts::Mount, current: Option<&Attachment>) -> Result<Record, Status> {
+        if let Some(attachment) = current
+            && Device::open(&attachment.link).await?.number == mount.device
+        {
+            let record = Record { is_block: false, ..self.new_record(attachment) };
+            self.driver.records().save(self.volume, &record).await?;
+            return Ok(record);
+        }
+        Err(Status::already_exists(format!("another device is mounted at {}; unmount it first", self.path.display())))
+    }
+
+    fn check_compatible(&self, record: &Record, mount: Option<&mounts::Mount>) -> Result<(), Status> {
+        let (volume, staged) = (self.volume, record.staging_path.display());
+        if record.staging_path != self.path {
+            return Err(Status::failed_precondition(format!("{volume} is staged at {staged}; unstage it first")));
+        }
+        let is_same = match self.access {
+            Access::Block => record.is_block,
+            Access::Mount { kind, .. } => {
+                !record.is_block && (kind.is_none() || mount.is_none_or(|it| it.kind == *kind))
+            }
+        };
+        let message = format!("{volume} is staged with another access type or file system; unstage it first");
+        if is_same { Ok(()) } else { Err(Status::already_exists(message)) }
+    }
+
+    async fn set_up(&self, attachment: &Attachment, awaits_format: bool, record: &Record) -> Result<(), Status> {
+        let device = Device::open(&attachment.link).await?;
+        let steps = async {
+            if awaits_format {
+                self.format(&device).await?;
+                crash_point("stage:formatted");
+                self.driver.forbid_formatting(self.volume, attachment.id).await?;
+            }
+            self.driver.records().save(self.volume, record).await?;
+            crash_point("stage:recorded");
+            self.mount(&device).await
+        };
+        let result = steps.await;
+        device.close().await;
+        result
+    }
+
+    async fn format(&self, device: &Device) -> Result<(), Status> {
+        if let Access::Mount { kind, .. } = self.access
+            && file_system::probe(device).await?.is_none_or(|it| it.is_from_driver)
+        {
+            file_system::create(device, kind.unwrap_or_default()).await?;
+        }
+        Ok(())
+    }
+
+    async fn mount(&self, device: &Device) -> Result<(), Status> {
+        let Access::Mount { kind: wanted, flags } = self.access else { return Ok(()) };
+        let volume = self.volume;
+        let Some(found) = file_system::probe(device).await?.map(|it| it.kind) else {
+            return Err(Status::failed_precondition(format!(
+                "{volume} has no readable file system, and is not formatted because it may have data; run `shimai volume attach {volume}`, and repair or create one"
+            )));
+        };
+        let Some(kind) = FileSystem::parse(&found).filter(|kind| wanted.is_none_or(|wanted| wanted == *kind)) else {
+            return Err(Status::failed_precondition(format!(
+                "{volume} contains {found}, not {}; change the file system type, or use it as a raw block volume",
+                wanted.map_or("ext4 or xfs", FileSystem::name)
+            )));
+        };
+        file_system::check(device, kind).await.map_err(|error| {
+            Status::internal(format!("{error}; run `shimai volume attach {volume}`, and repair the file system"))
+        })?;
+        mounts::create_point(self.path, false).await?;
+        file_system::mount(device, kind, flags, self.path).await?;
+        crash_point("stage:mounted");
+        Ok(())
+    }
+
+    /// Releases the volume after a failure. The kubelet unstages only after a code that leaves the outcome open.
+    async fn undo(&self, cause: Status, was_staged: bool) -> Status {
+        let mut undone = self.driver.detach(self.volume).await;
+        if undone.is_ok() && !was_staged {
+            undone = self.driver.records().remove(self.volume).await.map_err(Status::from);
+        }
+        match undone {
+            Ok(()) => cause,
+            Err(error) => {
+                Status::aborted(format!("{}; the cleanup has failed too: {}", cause.message(), error.message()))
+            }
+        }
+    }
+}

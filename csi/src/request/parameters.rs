@@ -1,0 +1,109 @@
+//! The parameters of a StorageClass, a VolumeSnapshotClass or a Nomad volume.
+
+use std::collections::BTreeMap;
+
+use tonic::Status;
+
+use super::quoted;
+
+/// The labels of a volume or snapshot in the catalog.
+pub(crate) type Labels = BTreeMap<String, String>;
+
+const COPIES_DEFAULT: usize = 2;
+const COPIES_MAX: usize = 5;
+
+/// An orchestrator replaces nodes without an operator, so the cluster must replace their copies.
+const REBUILD_AFTER_DEFAULT: &str = "10m";
+
+/// The volume options that a parameter can set. The daemon checks their values. Other options can name programs and paths.
+const OPTIONS: [&str; 4] = ["c-max-rate", "checksums", "quorum", "rebuild-after"];
+
+/// The longest value: the name of a Kubernetes object.
+const VALUE_BYTES_MAX: usize = 253;
+
+/// The prefix of the parameters that the standard sidecars add.
+const SIDECAR_PREFIX: &str = "csi.storage.k8s.io/";
+
+/// The parameters of a volume, without defaults.
+#[derive(Debug, Default)]
+pub(crate) struct Parameters {
+    copies: Option<usize>,
+    pub(crate) pool: Option<String>,
+    options: BTreeMap<String, String>,
+    /// The claim, if a sidecar has named it.
+    pub(crate) labels: Labels,
+}
+
+impl Parameters {
+    pub(crate) fn parse(parameters: &BTreeMap<String, String>) -> Result<Self, Status> {
+        let mut parsed = Self::default();
+        for (name, value) in parameters {
+            check_value(name, value)?;
+            match (name.as_str(), name.strip_prefix(SIDECAR_PREFIX)) {
+                ("copies", _) => parsed.copies = Some(parse_copies(value)?),
+                ("pool", _) => parsed.pool = Some(value.clone()),
+                (option, _) if OPTIONS.contains(&option) => parsed.options.extend([(name.clone(), value.clone())]),
+                (_, Some("pvc/name" | "pvc/namespace")) => parsed.labels.extend([(name.clone(), value.clone())]),
+                // The request has these in its name and its capabilities.
+                (_, Some("pv/name" | "fstype")) => {}
+                _ => {
+                    return Err(Status::invalid_argument(format!(
+                        "there is no parameter {}; the parameters are copies, pool, {} and {SIDECAR_PREFIX}fstype",
+                        quoted(name),
+                        OPTIONS.join(", ")
+                    )));
+                }
+            }
+        }
+        Ok(parsed)
+    }
+
+    pub(crate) fn copies(&self) -> usize {
+        self.copies.unwrap_or(COPIES_DEFAULT)
+    }
+
+    /// The options of the new volume.
+    pub(crate) fn options(&self) -> BTreeMap<String, String> {
+        let mut options = self.options.clone();
+        if self.copies() > 1 {
+            options.entry("rebuild-after".into()).or_insert_with(|| REBUILD_AFTER_DEFAULT.into());
+        }
+        options
+    }
+
+    /// The settings as a text that does not depend on the defaults of a release.
+    pub(crate) fn canonical(&self) -> String {
+        serde_json::json!([self.copies, self.pool, self.options]).to_string()
+    }
+}
+
+/// Checks the parameters of a snapshot, and returns those that become labels.
+pub(crate) fn snapshot_labels(parameters: &BTreeMap<String, String>) -> Result<Labels, Status> {
+    let mut labels = Labels::new();
+    for (name, value) in parameters {
+        check_value(name, value)?;
+        match name.strip_prefix(SIDECAR_PREFIX) {
+            Some("volumesnapshot/name" | "volumesnapshot/namespace") => labels.extend([(name.clone(), value.clone())]),
+            Some("volumesnapshotcontent/name") => {}
+            _ => {
+                return Err(Status::invalid_argument(format!("snapshots have no parameters; remove {}", quoted(name))));
+            }
+        }
+    }
+    Ok(labels)
+}
+
+fn check_value(name: &str, value: &str) -> Result<(), Status> {
+    if (1..=VALUE_BYTES_MAX).contains(&value.len()) && value.chars().all(|it| it.is_ascii_graphic()) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "the parameter {} needs 1 to {VALUE_BYTES_MAX} ASCII characters without spaces",
+        quoted(name)
+    )))
+}
+
+fn parse_copies(value: &str) -> Result<usize, Status> {
+    let invalid = || Status::invalid_argument(format!("the parameter copies must be 1 to {COPIES_MAX}, not {value:?}"));
+    value.parse().ok().filter(|copies| (1..=COPIES_MAX).contains(copies)).ok_or_else(invalid)
+}
