@@ -11,7 +11,7 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 #[doc(hidden)]
 pub use self::{CheckScope as Scope, failure_reason as objection};
 
-/// A health check. `docs/guide/monitoring.md` describes each one.
+/// A health check. `docs/reference/metrics.md` describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "NAMES documents each variant")]
 pub enum Check {

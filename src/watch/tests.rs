@@ -93,11 +93,11 @@ fn a_name_cannot_forge_a_metric() {
 #[test]
 fn docs_and_alert_rules_match_the_metrics_and_checks() {
     for (name, help) in metrics::FAMILIES {
-        assert!(include_str!("../../docs/guide/monitoring.md").contains(&format!("| `{name}` | {help} |")), "{name}");
+        assert!(include_str!("../../docs/reference/metrics.md").contains(&format!("| `{name}` | {help} |")), "{name}");
     }
     for (_, name, meaning) in NAMES {
         assert!(
-            include_str!("../../docs/guide/monitoring.md").contains(&format!("| `/{name}` | {meaning} |")),
+            include_str!("../../docs/reference/metrics.md").contains(&format!("| `/{name}` | {meaning} |")),
             "{name}"
         );
     }

@@ -58,11 +58,23 @@ impl DocCluster {
             if line.starts_with("shimai cluster init ") {
                 cluster.run_documented("shimai resource op defaults timeout=2min", None);
             }
-            let mut args = line.split_whitespace().skip_while(|arg| *arg != "create").skip(1);
-            last_service = args.next().map(str::to_owned).or(last_service);
+            // `volume create` waits for its own services.
+            if !line.starts_with("shimai volume ") {
+                let mut args = line.split_whitespace().skip_while(|arg| *arg != "create").skip(1);
+                last_service = args.next().map(str::to_owned).or(last_service);
+            }
         }
-        cluster.wait_started(&last_service.expect("the page creates services"));
+        if let Some(service) = last_service {
+            cluster.wait_started(&service);
+        }
         cluster
+    }
+
+    /// Runs an example that starts from the new cluster of `docs/guide/cluster.md`, with small volumes.
+    pub(crate) fn build_example(page: &str, title: &str) -> Self {
+        let creation = commands(section(include_str!("../../docs/guide/cluster.md"), "Create a cluster")).join("\n");
+        let page = page.replace("```sh\n", &format!("```sh\n{creation}\n")).replace("10G", "128M");
+        Self::build(&page, title, &["alpha", "bravo", "charlie"])
     }
 
     /// Runs a command on the machines that its comment names, by default the first.

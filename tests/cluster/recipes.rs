@@ -1,4 +1,4 @@
-//! Runs the recipes of `docs/guide/examples.md` on three fresh machines, and cuts the power of the serving machine while
+//! Runs the recipes of both `examples.md` on three fresh machines, and cuts the power of the serving machine while
 //! a client uses the service.
 
 use crate::doc_cluster::{ADDRESSES, DocCluster, commands, section};
@@ -6,10 +6,7 @@ use crate::harness::wait::{LONG, until};
 use std::collections::BTreeSet;
 
 const PAGE: &str = include_str!("../../docs/guide/examples.md");
-
-fn build(title: &str) -> DocCluster {
-    DocCluster::build(PAGE, title, &["alpha", "bravo", "charlie"])
-}
+const DRBD_PAGE: &str = include_str!("../../docs/guide/drbd/examples.md");
 
 fn query(cluster: &DocCluster, query: &str) -> Result<String, String> {
     let address = format!("host={}100 user=postgres dbname=postgres connect_timeout=3", ADDRESSES[1]);
@@ -44,14 +41,23 @@ fn assert_no_row_lost(mut cluster: DocCluster, fail_server: impl FnOnce(&mut Doc
 
 #[test]
 fn postgresql_in_ten_commands_survives_its_machine() {
-    const TITLE: &str = "PostgreSQL in ten commands";
-    assert_eq!(commands(section(PAGE, TITLE)).len(), 10, "as the title says");
-    assert_no_row_lost(build(TITLE), DocCluster::power_off_primary);
+    // Three more create the cluster.
+    assert!(commands(section(PAGE, "PostgreSQL")).len() <= 7);
+    assert_no_row_lost(DocCluster::build_example(PAGE, "PostgreSQL"), DocCluster::power_off_primary);
+}
+
+#[test]
+fn web_server_on_a_volume_survives_its_machine() {
+    assert_web_server_survives(PAGE);
 }
 
 #[test]
 fn the_web_cluster_of_guides_survives_its_machine() {
-    let mut cluster = build("Web server");
+    assert_web_server_survives(DRBD_PAGE);
+}
+
+fn assert_web_server_survives(page: &str) {
+    let mut cluster = DocCluster::build_example(page, "Web server");
     let url = format!("http://{}100/", ADDRESSES[1]);
     let get = |cluster: &DocCluster| {
         until("the web page is served", LONG, || {
@@ -65,12 +71,15 @@ fn the_web_cluster_of_guides_survives_its_machine() {
 
 #[test]
 fn the_postgresql_cluster_of_guides_survives_its_machine() {
-    assert_no_row_lost(build("PostgreSQL with OCF agents"), DocCluster::power_off_primary);
+    assert_no_row_lost(
+        DocCluster::build_example(DRBD_PAGE, "PostgreSQL with OCF agents"),
+        DocCluster::power_off_primary,
+    );
 }
 
 #[test]
 fn the_pgsql_agent_promotes_the_synchronous_standby_and_loses_no_row() {
-    let cluster = build("PostgreSQL with streaming replication");
+    let cluster = DocCluster::build_example(DRBD_PAGE, "PostgreSQL with streaming replication");
     let primary = until("one node is a synchronous standby", LONG, || {
         let attribute =
             |node| cluster.output_of(&format!("/run/shimai/tools/crm_attribute -N {node} -n server-data-status -Gq"));

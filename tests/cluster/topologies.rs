@@ -77,7 +77,9 @@ fn one_machine_stands_in_for_any_of_three() {
 
 #[test]
 fn two_machines_stand_in_for_any_two_of_three() {
-    let mut cluster = DocCluster::build(PAGE, "N+M", &FARM);
+    // The page describes N+M as these two changes.
+    let page = PAGE.replace("join --arbiter", "join").replace("charlie delta;", "charlie delta echo;");
+    let mut cluster = DocCluster::build(&page, "N+1", &FARM);
     let placements = wait_until_spread(&cluster);
     forecast_all(&cluster, &placements, [0, 0]);
     let lost: Vec<&str> =
@@ -92,7 +94,7 @@ fn two_machines_stand_in_for_any_two_of_three() {
 
 #[test]
 fn of_two_machines_with_a_service_each_one_serves_both() {
-    let mut cluster = DocCluster::build(PAGE, "Active/active", &["alpha", "bravo", "charlie"]);
+    let mut cluster = DocCluster::build_example(PAGE, "Active/active");
     let wait_served = |cluster: &DocCluster, placements: [&str; 2]| {
         until(&format!("mail and files are served by {placements:?}"), LONG, || {
             let status = cluster.output_of("shimai status");

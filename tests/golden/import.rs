@@ -50,7 +50,7 @@ fn every_hazard_of_the_guides_is_named_by_its_code() {
         ("OLD-WORDS", "Promoted and Unpromoted"),
     ];
     for (code, fix) in fixes {
-        let page = include_str!("../../docs/guide/troubleshooting.md");
+        let page = include_str!("../../docs/reference/lint.md");
         assert!(page.contains(&format!("\n| `{code}` | ")), "{code} is not documented");
         let (_, remark) = remarks.split_once(&format!("{code}: ")).unwrap_or_else(|| panic!("{code}:\n{remarks}"));
         // A suggested command is on its own indented line.

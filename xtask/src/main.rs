@@ -34,7 +34,7 @@ usage: cargo xtask quick [STEP...]    after each edit: lints, unit and golden te
        cargo xtask mutants            inserted bugs that the simulators must find
        cargo xtask torture            real daemons on disks that lose power
        cargo xtask bench [STEP...]    the benchmarks, beside other servers
-       cargo xtask chart              draws the chart of docs/guide/performance.md from its tables
+       cargo xtask chart              draws the chart of docs/guide/performance.md from benches/README.md
        cargo xtask dist [STEP...]     the Debian package, the RPM and a static program
        cargo xtask messages           updates po/ja.po from the source
        cargo xtask steps              lists all steps";

@@ -100,12 +100,21 @@ const KILL_MAP: &str = r#"p=$(cat /map.pid) && kill -9 $p && while grep " $p " /
 
 const DEVICES: [&str; 2] = ["nbd0", "nbd1"];
 
+const WAIT_FOR_MAP: &str =
+    "timeout 60 sh -c 'until grep -qsx nbd://10.77.0.100/data /sys/block/nbd0/backend; do sleep 0.1; done'";
+
+fn start_nbdfuse(testbed: &Testbed) {
+    testbed.run_section(CLIENTS, "libnbd");
+    testbed.wait(CHARLIE, "[ -s /run/data ]");
+}
+
 #[test]
 fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
     let mut testbed = Testbed::new(3, VOLUME_MIB).clustered();
     testbed.sh(0, "shimai resource create address vip address=10.77.0.100/24 --with data");
     let kernel = boot_vm(&testbed, 16);
-    ["QEMU", "libnbd"].iter().for_each(|title| drop(testbed.run_section(CLIENTS, title)));
+    testbed.run_section(CLIENTS, "QEMU");
+    start_nbdfuse(&testbed);
     testbed.sh(CHARLIE, DATABASE);
     let (program, log) = (doc_file(CLIENTS, "reconnecting.py") + BLOCKS, testbed.dir.path().join("libnbd.log"));
     let _libnbd = Server(spawn(inside(&testbed.network.hub, "/usr/bin/python3").args(["-c", &program]), &log));
@@ -113,6 +122,9 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
         for line in commands(section(CLIENTS, title)) {
             let line = line.replace("--fork", &format!("--fork --offset={}", 177 << 20));
             kernel.sh(&line.replace(" &", " >>/map.log 2>&1 & echo $! >/map.pid"));
+            if line.starts_with("shimai map") {
+                kernel.sh(WAIT_FOR_MAP);
+            }
         }
     };
     kernel.sh("cd / && cpio -idu </dev/vdc");
@@ -150,7 +162,7 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
     testbed.sh(CHARLIE, &format!("{pg_ctl} stop"));
     testbed.wait(CHARLIE, "umount /mnt");
     testbed.wait(CHARLIE, "umount /run/data");
-    testbed.run_section(CLIENTS, "libnbd");
+    start_nbdfuse(&testbed);
     testbed.sh(
         CHARLIE,
         &format!("e2fsck -fn '/run/data?offset=16777216' && mount -o loop,offset=16M /run/data /mnt && {pg_ctl} start"),

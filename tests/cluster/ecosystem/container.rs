@@ -50,6 +50,7 @@ fn a_volume_and_its_address_fail_over_between_containers() {
     testbed.sh(0, &commands(section(RES_FILES, "Replicate a disk"))[1].replace(" -g shimai", ""));
     testbed.write_file("/etc/drbd.d/data.res", &testbed.sh(0, "cat /etc/drbd.d/data.res"));
     testbed.run_section(INSTALL, "Containers");
+    (0..2).for_each(|side| drop(testbed.wait(side, "shimai check liveness")));
     testbed.run_section(&RES_FILES.replace("systemctl disable --now shimai@data", ":"), "Create the cluster");
     testbed.sh(CHARLIE, "shimai resource create address vip address=10.77.0.100/24 --with data");
     let client = Verifier::start(&testbed, "10.77.0.100");

@@ -4,8 +4,8 @@
 
 use super::pacemaker::start_cluster;
 use super::testbed::{CHARLIE, NAMES, Testbed, poll_slowly};
-use super::{INSTALL, LoopDevice, OPERATIONS, RES_FILES, repo_path};
-use crate::doc_cluster::{ADDRESSES, after_first_block, block, commands, section};
+use super::{INSTALL, LoopDevice, RES_FILES, RES_OPERATIONS, repo_path};
+use crate::doc_cluster::{ADDRESSES, block, commands, section};
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
 use crate::harness::tools::run;
@@ -27,7 +27,7 @@ const SECTIONS: [(&str, &str); 15] = [
     ("guide/monitoring.md", "Alert programs"),
     ("guide/monitoring.md", "Timeline"),
     ("guide/monitoring.md", "SNMP traps"),
-    ("guide/operations.md", "Change replication settings"),
+    ("guide/drbd/operations.md", "Change replication settings"),
     ("guide/services.md", "Templates"),
     ("guide/cluster.md", "Weighted votes"),
 ];
@@ -61,7 +61,7 @@ fn destroyed_cluster_is_rebuilt_without_a_resync() {
     let resyncs = || testbed.sh(1, "journalctl -u shimaid | grep -o 'will sync [1-9][0-9]* KiB'");
     let before = resyncs();
     testbed.sh(0, "! shimai cluster destroy --force --confirm other");
-    testbed.run_section(OPERATIONS, "Create the cluster again");
+    testbed.run_section(RES_OPERATIONS, "Create the cluster again");
     testbed.sh(testbed.wait_until_serving(), &format!("qemu-io -f raw {VOLUME} -c 'read -P 9 0 4k'"));
     assert_eq!(resyncs(), before);
 }
@@ -103,7 +103,7 @@ pub(super) const CERTIFICATES: &str = r#"set -e; echo 127.0.0.1 alpha.example.or
 
 #[test]
 fn a_pair_without_a_manager_is_made_backed_up_split_and_encrypted_as_the_pages_say() {
-    let (testbed, readme) = (Testbed::new(2, 32), read("../README.md"));
+    let (testbed, readme) = (Testbed::new(2, 32), read("guide/drbd/README.md"));
     let tour = section(&readme, "Without a cluster");
     let write = |side, pattern: u8| testbed.sh(side, &format!("qemu-io -f raw {VOLUME} -c 'write -P {pattern} 0 4k'"));
     let end = "shimai shutdown && while pgrep -x shimaid; do sleep 0.1; done";
@@ -189,10 +189,10 @@ fn documented_two_node_setups_work_without_an_arbiter() {
         &RES_FILES.split_inclusive('\n').filter(|it| !it.contains("charlie")).collect::<String>(),
         "Create the cluster",
     );
-    let (_hardware, cluster) = (Hardware::new(&testbed), Hardware::page("guide/cluster.md"));
+    let (_hardware, cluster) = (Hardware::new(&testbed), read("guide/cluster.md"));
     testbed.wait(0, "shimai status | grep -F 'up to date on [ alpha bravo ]'");
-    testbed.sh_on_both("editor /etc/shimai/bmc");
-    testbed.run_section(&cluster, "Two nodes with power fencing");
+    let fencing = Hardware::page("guide/fencing.md");
+    testbed.run_section(&fencing, "Two nodes with BMCs");
     testbed.wait(0, "shimai quorum explain | grep 'the other node fences it and continues alone'");
     testbed.run_section(&cluster, "Quorum disk");
     testbed.wait(0, "shimai quorum explain | grep 'the other node claims the vote of the quorum disk'");
@@ -202,7 +202,7 @@ fn documented_two_node_setups_work_without_an_arbiter() {
     testbed.sh(1, "shimai property set stonith-enabled=false quorum-disk=");
     testbed.power_off(0);
     // The command is refused while alpha's last heartbeat is recent.
-    testbed.wait(1, &commands(after_first_block(section(&cluster, "Two nodes with power fencing")))[0]);
+    testbed.wait(1, &commands(section(&fencing, "Manual confirmation"))[0].replace("bravo", "alpha"));
     testbed.wait(1, "shimai check primary");
 }
 
@@ -217,16 +217,17 @@ fn three_members_are_drilled_and_fence_for_pacemaker_as_the_pages_say() {
     testbed.sh(CHARLIE, "dpkg -i shimai.deb");
     testbed.write_file(
         "/etc/drbd.d/data.res",
-        &block(&read("../README.md"), "").unwrap().replace(ADDRESSES[0], ADDRESSES[1]),
+        &block(&read("guide/drbd/README.md"), "").unwrap().replace(ADDRESSES[0], ADDRESSES[1]),
     );
     testbed.run_section(INSTALL, "Privileges");
     testbed.run_section(&read("guide/cluster.md"), "Create a cluster");
+    testbed.run_section(&read("guide/drbd/examples.md"), "NBD server");
     testbed.wait_until_serving();
 
     // Run only the drill steps of one fault.
-    let drill = read("guide/cluster.md").replace("--confirm lab", "--confirm lab --only still");
-    fs::write(testbed.path(CHARLIE, "/hands"), block(section(&drill, "Fault injector"), "sh").unwrap()).unwrap();
-    testbed.sh(CHARLIE, &format!("{SSH} && chmod +x hands /usr/sbin/ssh"));
+    let drill = read("guide/drills.md").replace("--confirm lab", "--confirm lab --only still");
+    fs::write(testbed.path(CHARLIE, "/inject"), block(section(&drill, "Fault injector"), "sh").unwrap()).unwrap();
+    testbed.sh(CHARLIE, &format!("{SSH} && chmod +x inject /usr/sbin/ssh"));
     testbed.run_section_on(NAMES[CHARLIE], &drill.replace("/health\n", "/health; [ $? = 1 ]\n"), "Drill your cluster");
     testbed.sh(CHARLIE, "grep 'stands still' drill.xml");
     testbed.wait_until_serving();

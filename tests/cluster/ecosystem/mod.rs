@@ -42,6 +42,7 @@ const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
 const RES_FILES: &str = include_str!("../../../docs/guide/drbd/res-files.md");
 const INSTALL: &str = include_str!("../../../docs/install.md");
 const OPERATIONS: &str = include_str!("../../../docs/guide/operations.md");
+const RES_OPERATIONS: &str = include_str!("../../../docs/guide/drbd/operations.md");
 const CLIENTS: &str = include_str!("../../../docs/guide/clients.md");
 const MONITORING: &str = include_str!("../../../docs/guide/monitoring.md");
 

@@ -1,15 +1,18 @@
-//! Runs the procedures of `docs/guide/operations.md` and checks that the data survives them.
+//! Runs the procedures of the two `operations.md` in `docs/guide`, and checks that the data survives them.
 //!
 //! The disks are files, so `lvextend` is a stand-in. So is `resize2fs`: growing a mounted file system needs
 //! `CAP_SYS_RESOURCE`, which containers often lack. `package.rs` tests the upgrade, and `doc_commands.rs` the rebuild.
 
 use super::doc_commands::{CERTIFICATES, VOLUME};
+use super::package::with_small_volume;
 use super::testbed::{CHARLIE, NAMES, Testbed};
-use super::{OPERATIONS, RES_FILES};
+use super::{OPERATIONS, RES_FILES, RES_OPERATIONS, TUTORIAL};
 use crate::doc_cluster::{after_first_block, section};
 use crate::harness::disks::first_difference;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
+
+const BACKUP: &str = include_str!("../../../docs/guide/backup.md");
 
 const ALPHA: usize = 0;
 const BRAVO: usize = 1;
@@ -40,6 +43,28 @@ fn assert_both_copies_intact(testbed: &Testbed) {
 }
 
 #[test]
+fn created_volume_keeps_its_files_through_growth_replacements_and_a_restore() {
+    let mut testbed = Testbed::new(3, 1);
+    let [tutorial, operations] = [TUTORIAL, OPERATIONS].map(with_small_volume);
+    testbed.run_section(&tutorial, "Create the cluster");
+    testbed.run_section(&tutorial, "Create a volume");
+    testbed.sh(testbed.wait_until_serving(), "echo kept >/srv/data/file && shimai wait");
+    for title in ["Check health", "Move the Primary", "Take a node", "Grow a volume", "Replace a disk", "Verify"] {
+        testbed.run_all_blocks(&operations, title);
+    }
+
+    testbed.replace(BRAVO);
+    testbed.run_section(&operations, "Replace a node");
+    testbed.run_section(&operations, "Move the Primary");
+    testbed.sh(BRAVO, "grep kept /srv/data/file && [ $(df -m --output=size /srv/data | tail -1) -gt 300 ]");
+
+    testbed.sh(ALPHA, "mkdir /mnt/backups && shimai backup data /mnt/backups");
+    testbed.sh(BRAVO, "rm /srv/data/file");
+    testbed.run_all_blocks(BACKUP, "Restore");
+    testbed.sh(ALPHA, "shimai volume move restored alpha && grep kept /srv/restored/file && grep kept /srv/data/file");
+}
+
+#[test]
 fn mounted_volume_keeps_its_files_through_standby_move_and_growth() {
     let testbed = Testbed::new(3, DISK_MIB).clustered();
     testbed.run_section(RES_FILES, "Mount a file system");
@@ -53,7 +78,7 @@ fn mounted_volume_keeps_its_files_through_standby_move_and_growth() {
     testbed.sh(ALPHA, "shimai resource move data-clone alpha --promoted");
     testbed.wait(ALPHA, read_file);
     testbed.wait_until_serving();
-    testbed.run_section(OPERATIONS, "Move the Primary");
+    testbed.run_section(RES_OPERATIONS, "Move the Primary");
     testbed.wait(BRAVO, read_file);
     testbed.wait_until_serving();
 
@@ -61,7 +86,7 @@ fn mounted_volume_keeps_its_files_through_standby_move_and_growth() {
     testbed.write_file("/usr/sbin/resize2fs", RESIZE2FS);
     // A restart of the mount would kill this process.
     testbed.sh(BRAVO, "systemd-run --unit user --working-directory /srv/database sleep infinity");
-    testbed.run_all_blocks(OPERATIONS, "Grow a volume");
+    testbed.run_all_blocks(RES_OPERATIONS, "Grow a volume");
     testbed.sh(BRAVO, "systemctl is-active user");
     let bytes: u64 =
         testbed.sh(testbed.wait_until_serving(), &format!("{read_file} >&2 && cat /resized")).parse().unwrap();
@@ -71,13 +96,13 @@ fn mounted_volume_keeps_its_files_through_standby_move_and_growth() {
 #[test]
 fn replaced_disk_and_replaced_node_receive_the_data() {
     let mut testbed = filled_cluster();
-    testbed.run_section(OPERATIONS, "Replace a disk");
+    testbed.run_section(RES_OPERATIONS, "Replace a disk");
     testbed.sh(BRAVO, &format!("fallocate --punch-hole --length {DISK_MIB}M /dev/vg/data"));
-    testbed.run_section(second_block("Replace a disk"), "");
+    testbed.run_section(after_first_block(section(RES_OPERATIONS, "Replace a disk")), "");
     assert_both_copies_intact(&testbed);
 
     testbed.replace(BRAVO);
-    testbed.run_all_blocks(OPERATIONS, "Replace a node");
+    testbed.run_all_blocks(RES_OPERATIONS, "Replace a node");
     assert_both_copies_intact(&testbed);
     testbed.power_off(ALPHA);
     testbed.wait(BRAVO, &format!("qemu-io -f raw {VOLUME} -c 'read -P 7 0 {FILLED_BYTES}'"));
@@ -87,7 +112,7 @@ fn replaced_disk_and_replaced_node_receive_the_data() {
 fn verify_finds_a_corrupt_block_and_repair_restores_it() {
     let testbed = filled_cluster();
     testbed.sh_on_both(r#"sed -i 's/shared-secret "/verify-alg sha256; &new/' /etc/drbd.d/data.res"#);
-    testbed.run_section(OPERATIONS, "Change replication settings");
+    testbed.run_section(RES_OPERATIONS, "Change replication settings");
     let disk = File::options().write(true).open(testbed.disk(BRAVO)).unwrap();
     disk.write_all_at(&[9; 4096], 1 << 20).and_then(|()| disk.sync_all()).unwrap();
 
@@ -102,10 +127,10 @@ fn verify_finds_a_corrupt_block_and_repair_restores_it() {
 fn adding_and_removing_a_volume_and_a_member_leaves_other_data_alone() {
     let testbed = filled_cluster();
     testbed.sh_on_both("install -m 660 -g disk /dev/null /dev/vg/logs && truncate --size 16M /dev/vg/logs");
-    testbed.run_section(OPERATIONS, "Add a volume");
+    testbed.run_section(RES_OPERATIONS, "Add a volume");
     testbed.wait(ALPHA, "qemu-io -f raw 'nbd+unix:///logs?socket=/run/shimai/logs.nbd' -c 'write -P 5 0 4k'");
 
-    testbed.run_section(OPERATIONS, "Remove a volume");
+    testbed.run_section(RES_OPERATIONS, "Remove a volume");
     testbed.sh_on_both("qemu-io -f raw /dev/vg/logs -c 'read -P 5 0 4k'");
     testbed.wait(ALPHA, "shimai top -1");
     assert_both_copies_intact(&testbed);

@@ -3,7 +3,7 @@
 use super::balancers::HTTPD;
 use super::clients::wait_for_increase;
 use super::testbed::{NAMES, Testbed, poll_slowly};
-use super::{INSTALL, MONITORING, RES_FILES, Server, doc_file, failover_count};
+use super::{INSTALL, RES_FILES, Server, doc_file, failover_count};
 use crate::harness::network::inside;
 use crate::harness::pacemaker::{CIB, corosync_configuration};
 use crate::harness::tools::{find, run, spawn};
@@ -257,7 +257,7 @@ fn ocf_tester_passes_each_agent_and_wrong_calls_have_their_codes() {
     let agents = "/usr/lib/ocf/resource.d/shimai";
     // An idle client would keep the volume open after the virtual IP is removed.
     let vip = format!("OCF_RESKEY_ip=10.77.0.100 {agents}/vip");
-    testbed.run_section(MONITORING, "Health checks");
+    testbed.open_ports();
     testbed.wait(0, &format!("shimai check replica && shimai primary data; shimai check primary && {vip} start"));
     testbed.sh(1, "systemd-run qemu-io -f raw nbd://10.77.0.100/data -c 'write -P 5 0 4k' -c 'sleep 999999'");
     testbed.wait(0, "qemu-io -f raw nbd://localhost/data -c 'read -P 5 0 4k'");

@@ -13,7 +13,7 @@ const CLEAN: &str = "target/debian";
 
 /// Makes the volume of a page small. It also gets XFS, because a mounted ext4 grows only with `CAP_SYS_RESOURCE`, which
 /// containers often lack.
-fn with_small_volume(page: &str) -> String {
+pub(super) fn with_small_volume(page: &str) -> String {
     page.replace("10G", "300M --fs xfs").replace("20G", "400M")
 }
 
@@ -72,7 +72,8 @@ fn an_upgrade_is_no_error_for_a_client_also_from_a_damaged_state() {
     let client = Verifier::start(&testbed, "10.77.0.100");
     (0..3).for_each(|side| _ = fs::copy(&*PACKAGE, testbed.path(side, "/shimai.deb")).unwrap());
     testbed.sh(1, "cd /var/lib/shimai && echo '{' >proofs.json && head -c 200 /dev/urandom | dd of=cluster/log bs=1 seek=40 conv=notrunc");
-    assert_eq!(testbed.run_section(OPERATIONS, "Upgrade").matches("shimaid keeps running the old version").count(), 3);
+    let upgrade = testbed.run_section(&OPERATIONS.replace("freeze server", "freeze address"), "Upgrade");
+    assert_eq!(upgrade.matches("shimaid keeps running the old version").count(), 3);
     testbed.sh(1, "journalctl -p err -u shimaid | grep cluster/log");
     testbed.sh_on_both("readlink /proc/$(systemctl show -P MainPID shimaid)/exe | grep -x /usr/sbin/shimaid");
     client.assert_progress();

@@ -84,10 +84,16 @@ impl Testbed {
     /// Sets up the `.res` guide's cluster, with its ports open.
     pub(super) fn clustered(self) -> Self {
         self.run_section(RES_FILES, "Replicate a disk");
-        self.run_section(MONITORING, "Health checks");
+        self.open_ports();
         self.run_section(RES_FILES, "Create the cluster");
         self.wait_until_serving();
         self
+    }
+
+    /// Opens the ports for NBD and the health checks on alpha and bravo, which restarts their daemons.
+    pub(super) fn open_ports(&self) {
+        self.sh_on_both("echo SHIMAI_NBD_LISTEN=0.0.0.0:10809 >>/etc/default/shimai");
+        self.run_section(MONITORING, "Health checks");
     }
 
     pub(super) fn power_on(&mut self, side: usize) {

@@ -7,12 +7,12 @@ use anyhow::{Context, Result};
 use std::fs;
 use std::path::Path;
 
-const PAGE: &str = "docs/guide/performance.md";
+const PAGE: &str = "benches/README.md";
 const CHART: &str = "docs/guide/performance.svg";
 
 /// The benchmarks in the chart, by page and command. Each is the first table after its command in a section.
 const TABLES: [(&str, &str); 2] =
-    [(PAGE, "cargo xtask bench build ceph"), ("benches/README.md", "cargo xtask bench kernel-bench")];
+    [(PAGE, "cargo xtask bench packages build ceph"), (PAGE, "cargo xtask bench kernel-bench")];
 
 /// Writes the chart for the current text of the pages.
 pub(crate) fn update() -> Result<()> {
@@ -37,8 +37,8 @@ mod tests {
     fn committed_chart_matches_the_page() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let read = |path| fs::read_to_string(root.join(path)).unwrap();
-        let page = read(PAGE);
-        assert!(page.contains("](performance.svg)"), "{PAGE} does not show the chart");
+        let page = read("docs/guide/performance.md");
+        assert!(page.contains("](performance.svg)"), "the guide does not show the chart");
         assert!(draw(&root).unwrap() == read(CHART), "{CHART} differs from its tables; run `cargo xtask chart`");
     }
 }

@@ -1,4 +1,4 @@
-//! NFS, iSCSI, OCFS2 and GFS2 on shimai volumes, set up with the commands of `docs/guide/shared-storage.md`, and
+//! NFS, iSCSI, OCFS2 and GFS2 on shimai volumes, set up with the commands of the guide, and
 //! pools on LVM, and a virtual machine on exports.
 //!
 //! They need Debian's kernel and minutes of emulation, so only `cargo xtask full workloads` runs them.
@@ -22,8 +22,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-static PAGE: LazyLock<String> =
-    LazyLock::new(|| fs::read_to_string(repo_path("docs/guide/shared-storage.md")).unwrap());
+static PAGE: LazyLock<String> = LazyLock::new(|| {
+    let pages = ["docs/guide/shared-storage.md", "docs/guide/drbd/cluster-file-systems.md"];
+    pages.map(|page| fs::read_to_string(repo_path(page)).unwrap()).concat()
+});
 
 /// Where a machine has the scripts of `tests/tools/workloads`, and `tests/tools/boot`.
 const TOOLS: &str = "/opt/workloads";
