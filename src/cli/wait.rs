@@ -19,6 +19,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How many polls in a row must agree. This member may not yet have applied a change that another one has committed.
 const CONFIRMATIONS: u32 = 2;
 
+/// How the warnings about a node that does not reply begin. The report identifies a warning only by its English text.
+const SILENT_NODE: [&str; 2] = ["it is unreachable", "its health is unknown"];
+
 const EXIT_UNKNOWN_NAME: u8 = 1;
 /// The same code as for `wait-sync`.
 const EXIT_TIMEOUT: u8 = 5;
@@ -104,7 +107,15 @@ fn judge(report: &Report, catalog: &[String], name: Option<&str>) -> Verdict {
     // A service that runs again keeps its failures until an operator cleans them up.
     let is_past =
         |it: &Warning| name.is_some() && it.command == Some(format!("shimai resource cleanup {}", it.subject));
-    let counts = |it: &&Warning| is_selected(&it.subject) && !intended.contains(it) && !is_past(it);
+    // A service is listed on a dead node until the leader has declared that node lost.
+    let is_on_silent_host = |warning: &Warning| {
+        SILENT_NODE.iter().any(|fact| warning.fact.starts_with(fact))
+            && cluster.services.iter().any(|it| is_selected(&it.service) && it.nodes.contains(&warning.subject))
+    };
+    let counts = |it: &&Warning| {
+        (is_selected(&it.subject) || is_on_silent_host(it))
+            && !(intended.contains(it) || is_past(it) || is_permanent(cluster, it))
+    };
     if let Some(warning) = report.warnings.iter().find(counts) {
         return Verdict::Waiting(format!("{}: {}", warning.subject, warning.fact));
     }
@@ -122,6 +133,16 @@ fn judge(report: &Report, catalog: &[String], name: Option<&str>) -> Verdict {
         Some(false) => Verdict::Waiting(format!("{name}: it is not running")),
         None => Verdict::UnknownName,
     }
+}
+
+/// True if the warning follows from the number of voters or copies, which waiting does not change.
+fn is_permanent(cluster: &Overview, warning: &Warning) -> bool {
+    if warning.fact == "one more failure can stop the cluster" {
+        return cluster.members.iter().all(|it| it.is_heard && it.is_voter);
+    }
+    // A further copy that is not in sync has its own warning.
+    warning.fact.starts_with("it would stop if ")
+        && find_volume(cluster, &warning.subject).is_some_and(|it| it.current_on.len() == 1)
 }
 
 /// The record of a deleted volume stays, with an empty in-sync set.

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::harness::network::address;
 use crate::harness::node::SHIMAI;
 use crate::harness::tools::{run, tool};
 use crate::harness::wait::{LONG, until};
@@ -31,6 +32,23 @@ fn shimai(lab: &VolumeLab, line: &str) -> Command {
     let mut command = Command::new("env");
     command.args(["--default-signal=INT", SHIMAI]).args(line.split(' ')).env("SHIMAI_RUN_DIR", lab.node(0).run_dir());
     command
+}
+
+#[test]
+fn wait_returns_without_a_tie_breaker_or_a_second_copy_but_not_on_a_dead_host() {
+    let mut lab = VolumeLab::unjoined(3, None);
+    lab.ok(0, &format!("cluster init lab --address {}", address(0)));
+    lab.join(1, &lab.ok(0, "cluster token"));
+    lab.ok(0, "volume create data --size 4M --copies 1 --nodes bravo");
+    lab.ok(0, "resource create web Dummy --with data");
+    lab.ok(0, "wait");
+    assert!(lab.ok(0, "status").contains("one more failure can stop the cluster"));
+
+    lab.join(2, &lab.ok(0, "cluster token"));
+    lab.ok(0, "wait");
+    assert!(lab.ok(0, "status").contains("it would stop if bravo were lost"));
+    lab.kill(1);
+    assert_eq!(shimai(&lab, "wait web --timeout 2").output().unwrap().status.code(), Some(5));
 }
 
 #[test]
