@@ -3,9 +3,9 @@
 //! On real machines, the operator provides a program with this interface:
 //!
 //! ```text
-//! PROGRAM offers                    prints the faults that it can cause, one per line
+//! PROGRAM offers                    prints `revert` and the faults that it can cause, one per line
 //! PROGRAM cause FAULT NODE PART     PART is the affected volume or service
-//! PROGRAM mend                      reverts all its faults; succeeds if there are none
+//! PROGRAM revert                    reverts all its faults; succeeds if there are none
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -18,6 +18,8 @@ use crate::io::process;
 
 /// The timeout for the injector program. It is long because the program may power-cycle a machine.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(300);
+
+const REVERT: &str = "revert";
 
 /// A fault injector, which causes the faults that cluster commands cannot.
 pub(in crate::cli) trait FaultInjector {
@@ -51,35 +53,47 @@ impl FaultInjector for NoInjector {
 /// A fault injector that runs the operator's program (`--fault-injector`).
 pub(super) struct ProgramInjector {
     path: PathBuf,
-    supported: Vec<Fault>,
+    /// Each fault with the name under which the program has offered it.
+    supported: Vec<(Fault, String)>,
+    /// A program for a release before 0.3.0 does not offer `revert`, and knows it as `mend`.
+    revert_command: &'static str,
 }
 
 impl ProgramInjector {
-    /// Runs the program with `supported` to learn which faults it supports.
+    /// Runs the program with `offers` to learn which faults it supports.
     pub(super) fn new(path: &Path) -> anyhow::Result<Self> {
         let text = run_program(path, &["offers"])?;
-        let fault = |line: &str| {
-            Fault::from_name(line.trim())
-                .with_context(|| format!("{} offers {line:?}, which is not a known fault", path.display()))
-        };
-        let supported =
-            text.lines().filter(|line| !line.trim().is_empty()).map(fault).collect::<anyhow::Result<_>>()?;
-        Ok(Self { path: path.to_owned(), supported })
+        let mut injector = Self { path: path.to_owned(), supported: Vec::new(), revert_command: "mend" };
+        for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            if line == REVERT {
+                injector.revert_command = REVERT;
+                continue;
+            }
+            let fault = Fault::from_name(line)
+                .with_context(|| format!("{} offers {line:?}, which is not a known fault", path.display()))?;
+            injector.supported.push((fault, line.to_owned()));
+        }
+        Ok(injector)
+    }
+
+    fn offered_name(&self, fault: Fault) -> Option<&str> {
+        self.supported.iter().find(|(other, _)| *other == fault).map(|(_, name)| name.as_str())
     }
 }
 
 impl FaultInjector for ProgramInjector {
     fn unsupported_reason(&self, fault: Fault) -> Option<String> {
         let why = || format!("{} does not offer {}", self.path.display(), fault.name());
-        (!self.supported.contains(&fault)).then(why)
+        self.offered_name(fault).is_none().then(why)
     }
 
     fn inject(&mut self, fault: Fault, node: &str, part: &str) -> anyhow::Result<()> {
-        run_program(&self.path, &["cause", fault.name(), node, part]).map(drop)
+        let name = self.offered_name(fault).unwrap_or(fault.name());
+        run_program(&self.path, &["cause", name, node, part]).map(drop)
     }
 
     fn revert_all(&mut self) -> anyhow::Result<()> {
-        run_program(&self.path, &["mend"]).map(drop)
+        run_program(&self.path, &[self.revert_command]).map(drop)
     }
 }
 
@@ -120,6 +134,21 @@ mod tests {
         let error = injector.inject(Fault::Unplug, "alpha", "data").unwrap_err().to_string();
         assert!(error.ends_with("cannot: cause unplug alpha data"), "{error}");
         injector.revert_all().unwrap();
+    }
+
+    #[test]
+    fn injector_program_is_called_with_the_names_of_its_release() {
+        for (offers, fault, revert) in
+            [("deafen", "deafen", "mend"), ("revert drop-incoming", "drop-incoming", "revert")]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let text = format!(
+                "#!/bin/sh\ncase $1$2 in offers) printf '%s\\n' {offers} ;; cause{fault} | {revert}) ;; *) exit 1 ;; esac\n"
+            );
+            let mut injector = ProgramInjector::new(&write_script(dir.path(), &text)).unwrap();
+            injector.inject(Fault::DropIncoming, "alpha", "data").unwrap();
+            injector.revert_all().unwrap();
+        }
     }
 
     #[test]

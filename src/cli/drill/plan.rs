@@ -43,9 +43,9 @@ const FAULTS: &[(Fault, &str, &str)] = &[
     (Fault::PauseDaemon, "halt-daemon", "its daemon stands still"),
     (Fault::LoseNode, "lose-node", "loses its power"),
     (Fault::Unplug, "unplug", "its network cable is pulled"),
-    (Fault::DropIncoming, "deafen", "receives from no other member"),
-    (Fault::DropOutgoing, "mute", "cannot send to any other member"),
-    (Fault::Partition, "part", "cannot reach each other"),
+    (Fault::DropIncoming, "drop-incoming", "receives from no other member"),
+    (Fault::DropOutgoing, "drop-outgoing", "cannot send to any other member"),
+    (Fault::Partition, "partition", "cannot reach each other"),
     (Fault::LoseDisk, "lose-disk", "loses its disk"),
     (Fault::KillService, "kill-service", "killed"),
     (Fault::StopService, "stop-service", "stopped"),
@@ -67,9 +67,14 @@ impl Fault {
         self.table_entry().2
     }
 
-    /// The fault of that name.
+    /// The fault of that name, or of its name in releases before 0.3.0.
     pub(super) fn from_name(word: &str) -> Option<Self> {
-        FAULTS.iter().find(|(_, other, _)| *other == word).map(|(fault, ..)| *fault)
+        match word {
+            "deafen" => Some(Self::DropIncoming),
+            "mute" => Some(Self::DropOutgoing),
+            "part" => Some(Self::Partition),
+            _ => FAULTS.iter().find(|(_, other, _)| *other == word).map(|(fault, ..)| *fault),
+        }
     }
 
     /// True if cluster commands cause and revert this fault, so that it needs no injector.
