@@ -49,7 +49,7 @@ impl Screen {
             samples.push_back((report.at_ms, [resource.vitals.reads, resource.vitals.writes]));
             samples.drain(..samples.len().saturating_sub(PLOT_SAMPLES + 1));
             lines.push(String::new());
-            lines.extend(replication(resource));
+            lines.extend(replication(resource, view.catalog_volumes.contains(&resource.status.name)));
             lines.extend((0..2).filter_map(|direction| traffic(samples.make_contiguous(), direction)));
         }
         lines.push(String::new());
@@ -76,7 +76,7 @@ fn cluster(report: &Report) -> Vec<String> {
     [head].into_iter().chain(unknown).chain(members).collect()
 }
 
-fn replication(resource: &ResourceReport) -> Vec<String> {
+fn replication(resource: &ResourceReport, is_in_catalog: bool) -> Vec<String> {
     let status = &resource.status;
     let peer = status.main_peer();
     let peer_volume = peer.map(|peer| format!(" ── {} ── {} {}", peer.connection_name(), peer.name, peer.role));
@@ -88,7 +88,7 @@ fn replication(resource: &ResourceReport) -> Vec<String> {
             link.map(|link| format!("/{} {}", link.peer_disk, link.replication_name())).unwrap_or_default();
         lines.push(format!(
             "  volume {}: {} {}{peer_volume}",
-            volume.number,
+            if is_in_catalog { status.name.clone() } else { volume.number.to_string() },
             size(volume.size_sectors << 9),
             volume.disk
         ));

@@ -76,6 +76,12 @@ fn status_marks_a_lost_copy_and_wait_returns_when_it_is_back() {
     lab.ok(2, "wait");
     assert_eq!(lab.ok(2, "dstate data").trim(), "UpToDate/UpToDate");
 
+    lab.ok(2, "detach data");
+    lab.wait_for_output(0, "status", "volume data has no disk on charlie");
+    lab.wait_for_output(2, "why data", "volume data has no disk here");
+    lab.ok(2, "attach data");
+    lab.ok(2, "wait");
+
     lab.ok(0, "resource delete web");
     lab.ok(0, "resource disable data");
     lab.ok(0, "wait");

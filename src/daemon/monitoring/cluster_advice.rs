@@ -60,6 +60,15 @@ pub(in crate::daemon) async fn adapt(node: &Node, resource: &str, found: Vec<Exp
     run_blocking(node, work).await.unwrap_or(found)
 }
 
+/// Calls a volume of the catalog by its name. The replica knows it only as volume 0 of its resource.
+pub(super) fn name_volume(node: &Node, resource: &str, found: &mut [Explanation]) {
+    if node.try_manager().is_some_and(|it| it.consensus().latest().catalog().volumes.contains_key(resource)) {
+        for explanation in found {
+            explanation.fact = explanation.fact.replace("volume 0", &format!("volume {resource}"));
+        }
+    }
+}
+
 /// Replaces `up` and `down` in one explanation of the node `own`.
 pub(in crate::daemon) fn adapt_one(
     explanation: &mut Explanation,

@@ -272,7 +272,7 @@ pub fn of_storage(
         found.extend(of_link(state, resource, nodes, advice).map(|it| it.related(relation)));
         for (node, condition) in nodes {
             let problems = condition.problems.iter().filter(|problem| !is_reported_by_peer(problem, nodes));
-            found.extend(problems.filter_map(|problem| of_problem(resource, node, problem)));
+            found.extend(problems.filter_map(|problem| of_problem(state, resource, node, problem)));
         }
         if let Some(kib) =
             differences::reported_differences(&state.status, resource).map(differences::VerifyDifferences::kib).max()
@@ -341,22 +341,25 @@ fn of_link(
     )
 }
 
-fn of_problem(resource: &str, node: &str, problem: &StorageProblem) -> Option<HealthWarning> {
+fn of_problem(state: &ClusterState, resource: &str, node: &str, problem: &StorageProblem) -> Option<HealthWarning> {
+    // Users know a volume of the catalog by its name, and one of a `.res` resource by its number.
+    let is_in_catalog = state.catalog().volumes.contains_key(resource);
+    let label = |number: &dyn fmt::Display| if is_in_catalog { resource.to_owned() } else { number.to_string() };
     let why = format!("shimai why {resource}    (on {node})");
     let unusable = "this copy cannot take over";
     let found = match problem {
         StorageProblem::NoDisk { volume, reason } => {
-            let fact = format!("volume {volume} has no disk on {node}");
+            let fact = format!("volume {volume} has no disk on {node}", volume = label(volume));
             let fact = [Some(fact), reason.clone()].into_iter().flatten().collect::<Vec<_>>().join(": ");
             warning(resource, fact, unusable, why)
         }
         StorageProblem::NotUpToDate { volume, disk } => {
-            let fact = format!("the disk of volume {volume} on {node} is {disk}");
+            let fact = format!("the disk of volume {volume} on {node} is {disk}", volume = label(volume));
             return Some(warning(resource, fact, unusable, why).following(resource));
         }
         StorageProblem::Resync { volume } => warning(
             resource,
-            format!("volume {volume} on {node} is the target of a resync"),
+            format!("volume {volume} on {node} is the target of a resync", volume = label(volume)),
             unusable,
             format!("shimai wait-sync {resource}/{volume}    (on {node})"),
         ),
