@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 
 use crate::api::view::{
-    AttachmentView, CopyView, ExportView, OperationState, OperationView, PoolView, ScheduleView, SnapshotView,
-    StorageView, VolumeState, VolumeView,
+    AttachmentView, BackupView, CopyView, ExportView, OperationState, OperationView, PoolView, ScheduleView,
+    SnapshotView, StorageView, VolumeState, VolumeView,
 };
 use crate::api::{ApiError, ErrorKind, Id, build};
 use crate::cluster::catalog::{
-    self, CatalogError, MountState, OperationKind, PoolUsage, RequestRecord, Schedule, ScheduleId, Snapshot,
-    SnapshotState, Volume, VolumeCopy,
+    self, CatalogError, MountState, NewestBackup, OperationKind, PoolUsage, RequestRecord, Schedule, ScheduleId,
+    Snapshot, SnapshotState, Volume, VolumeCopy,
 };
 use crate::cluster::report::health::{self, HealthWarning};
 use crate::cluster::state::ClusterState;
 use crate::control::copies::CopyStatus;
+use crate::model::ids::CheckpointId;
 use crate::released;
 
 /// Builds the view from the log alone, so without the usage of pools and without URIs.
@@ -135,8 +136,13 @@ pub(crate) fn volume_view(state: &ClusterState, name: &str, volume: &Volume) -> 
         options: volume.options.iter().map(masked).chain(rebuild_after).chain(network_writes).collect(),
         snapshots: snapshots.into_iter().map(|(own, snapshot)| snapshot_view(name, own, snapshot)).collect(),
         schedules: volume.all_schedules().map(|(id, schedule)| schedule_view(name, id, schedule)).collect(),
+        newest_backup: volume.newest_backup.clone().map(backup_view),
         problem: volume.failure.as_ref().map(|failure| failure.reason.clone()),
     })
+}
+
+fn backup_view(NewestBackup { checkpoint, node, location, .. }: NewestBackup) -> BackupView {
+    build!(BackupView { at: CheckpointId(checkpoint).made(), node, location })
 }
 
 fn export_name(state: &ClusterState, name: &str, volume: &Volume) -> Option<String> {

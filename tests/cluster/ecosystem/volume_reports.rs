@@ -83,6 +83,7 @@ fn console_manages_volumes_and_metrics_have_its_certificate() {
     ] {
         lab.ok(0, line);
     }
+    lab.ok(0, &format!("backup data {dir}"));
     let namespace = &lab.nodes[2].namespace;
     let mut browser = inside(namespace, "node");
     browser.arg(repo_path("tests/tools/page/volumes.js")).args([repo_path("target/page"), find("chromium")]);

@@ -22,7 +22,7 @@ pub use self::summary::{
     CauseView, ConsequenceView, CopyState, EventView, NodeSummary, ServiceSummary, SummaryView, VolumeSummary,
 };
 pub use self::volume::{
-    AttachmentView, CopyView, Job, ScheduleView, SnapshotView, UserKind, UserView, VolumeState, VolumeView,
+    AttachmentView, BackupView, CopyView, Job, ScheduleView, SnapshotView, UserKind, UserView, VolumeState, VolumeView,
 };
 
 /// The reply to a query for several objects.

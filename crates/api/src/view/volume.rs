@@ -72,6 +72,9 @@ pub struct VolumeView {
     pub snapshots: Vec<SnapshotView>,
     /// The recurring jobs.
     pub schedules: Vec<ScheduleView>,
+    /// The backup with the newest data, scheduled or not. The cluster does not know whether it still exists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub newest_backup: Option<BackupView>,
     /// Why the last operation was undone, or why a step keeps failing.
     pub problem: Option<String>,
 }
@@ -245,6 +248,19 @@ pub struct ScheduleView {
     /// When the next run is due. Release 0.2.0 sends none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_run: Option<u64>,
+}
+
+/// One backup of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct BackupView {
+    /// The time of its data, in seconds since 1970.
+    pub at: u64,
+    /// The node that wrote it.
+    pub node: String,
+    /// Its path on that node, or its URL.
+    pub location: String,
 }
 
 impl ScheduleView {

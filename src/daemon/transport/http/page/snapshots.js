@@ -1,4 +1,4 @@
-// The snapshots of one volume, and its scheduled backups and other jobs.
+// The snapshots of one volume, and its backups and schedules.
 
 import { createSnapshot, deleteSnapshot, rollBack } from './actions.js';
 import { button } from './dialog.js';
@@ -47,10 +47,11 @@ const scheduleRow = schedule => ({
 });
 
 /** @param {Volume} volume */
-export function backups({ name, schedules }) {
+export function backups({ name, schedules, 'newest-backup': newest }) {
   const targets = [...new Set(schedules.flatMap(schedule => schedule.directory ?? []))];
   const create = ['schedule', 'create', name, 'backup', '--every', '1d', '--keep', '7', '--to', 'DIR'];
   return card('Backups and schedules', [],
+    newest && table(['Newest backup', 'Taken', 'Written by'], [{ cells: [newest.location, date(newest.at), newest.node] }]),
     schedules.length > 0 && table(['Job', 'Runs', 'Keeps', 'Target', 'Last success'], schedules.map(scheduleRow)),
     targets.length
       ? targets.map(target => note('To list the backups: ', h('code', {}, commandLine(['backups', target]))))

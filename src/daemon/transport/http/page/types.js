@@ -47,6 +47,7 @@
  * @property {{kind: string, node: string | null, description: string}[]} [users]
  * @property {Snapshot[]} snapshots
  * @property {Schedule[]} schedules
+ * @property {{at: number, node: string, location: string}} [newest-backup]
  */
 
 /**
