@@ -282,6 +282,8 @@ impl Manager {
                 AdminFailure::new(error.kind(), format!("{error} (next: shimai {next})"))
             })?;
         }
+        limits::check_level(state.required_level(), &change.configuration)
+            .map_err(|excess| AdminFailure::new(ErrorKind::NoSpace, excess))?;
         limits::check_change(state.configuration(), &change.configuration)
             .map_err(|excess| AdminFailure::new(ErrorKind::NoSpace, excess))
     }

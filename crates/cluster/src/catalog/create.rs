@@ -473,8 +473,10 @@ fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume, copies: usize) 
         check_mount_point_is_free(edit, &configuration, mount)?;
         commands.push(resources::mount_command(name, mount));
     }
-    let trial = Edit::new(edit.state, edit.now, 0).configure(&commands.join("\n"), "");
-    trial.map_err(|error| {
+    let mut trial = Edit::new(edit.state, edit.now, 0);
+    // The edit that adds the volume raises the level if these resources need that.
+    trial.require_safety_level();
+    trial.configure(&commands.join("\n"), "").map_err(|error| {
         CatalogError::usage(format!("cannot create the cluster resources of {name}: {error}")).next("resource list")
     })
 }

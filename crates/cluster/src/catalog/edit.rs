@@ -112,10 +112,14 @@ impl<'a> Edit<'a> {
         self.level.max(self.state.required_level()) >= SAFETY_LEVEL
     }
 
-    /// The catalog level that the change has asked for; 0 if any catalog will do.
+    /// The catalog level that the change needs; 0 if any catalog will do.
     #[must_use]
     pub fn level(&self) -> u32 {
-        self.level
+        if limits::outgrows_released_limits(self.state, &self.catalog) {
+            self.level.max(SAFETY_LEVEL)
+        } else {
+            self.level
+        }
     }
 
     /// The cluster configuration with the changes so far.
@@ -132,6 +136,8 @@ impl<'a> Edit<'a> {
         let before = self.configuration();
         let change = commands::load(&before, commands).map_err(|error| CatalogError::new(error.source.to_string()))?;
         limits::check_change(Some(&before), &change.configuration)
+            .map_err(|excess| CatalogError::new(excess.to_string()))?;
+        limits::check_level(self.level().max(self.state.required_level()), &change.configuration)
             .map_err(|excess| CatalogError::new(excess.to_string()))?;
         self.configuration = Some(change.configuration);
         self.descriptions.push(single_line(description));
@@ -172,6 +178,7 @@ impl<'a> Edit<'a> {
         if !self.has_changes() {
             return None;
         }
+        self.level = self.level();
         // This change could hide that a request has reached its goal.
         super::end_requests(&mut self);
         let previous = self.state.configuration().filter(|_| self.has_safety_level());

@@ -12,8 +12,10 @@ use crate::configuration::tree::{all, children, find, names, root};
 use crate::configuration::{
     Configuration, OrderKind, OrderSet, OrderedAction, OrderedSet, Primitive, Service, ServiceKind,
 };
+use crate::scheduler::effective;
+use crate::state::catalog::VOLUMES_MAX;
 
-/// The maximum number of services. shimai is meant for small clusters, and scheduling examines all pairs of services.
+/// The maximum number of services besides those of volumes. Scheduling examines all pairs of related services.
 pub(super) const SERVICES_MAX: usize = 1000;
 
 /// The reason why a configuration is invalid.
@@ -76,9 +78,7 @@ pub enum ConfigurationError {
 /// The first fault that is found.
 pub fn check(configuration: &Configuration) -> Result<(), ConfigurationError> {
     let services = all(&configuration.services);
-    if services.len() > SERVICES_MAX {
-        return Err(ConfigurationError::Services(services.len()));
-    }
+    check_count(configuration, SERVICES_MAX)?;
     check_unique(names(configuration).into_iter())?;
     check_unique(configuration.nodes.iter().map(|node| node.name.as_str()))?;
     configuration.templates.iter().try_for_each(|template| check_operations(&template.id, &template.primitive))?;
@@ -90,6 +90,20 @@ pub fn check(configuration: &Configuration) -> Result<(), ConfigurationError> {
     }
     check_references(configuration)?;
     check_ordering_cycles(configuration)
+}
+
+/// Refuses more than `limit` services. A volume does not count, nor do the clone, the mount and the address that are named after it.
+pub(super) fn check_count(configuration: &Configuration, limit: usize) -> Result<(), ConfigurationError> {
+    let services = all(&configuration.services);
+    if services.len() <= limit {
+        return Ok(());
+    }
+    let volumes: BTreeSet<String> = effective::volumes(configuration).into_keys().take(VOLUMES_MAX).collect();
+    let is_of_volume = |id: &str| {
+        ["", "-clone", "-mount", "-ip"].iter().filter_map(|end| id.strip_suffix(end)).any(|it| volumes.contains(it))
+    };
+    let count = services.iter().filter(|service| !is_of_volume(&service.id)).count();
+    if count > limit { Err(ConfigurationError::Services(count)) } else { Ok(()) }
 }
 
 fn check_unique<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), ConfigurationError> {

@@ -8,13 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use thiserror::Error;
 
+use super::check::{ConfigurationError, SERVICES_MAX};
 use crate::configuration::rule::Rule;
 use crate::configuration::{Configuration, ServiceKind, domain, tree};
 use crate::state::ClusterState;
+use crate::state::catalog::{Catalog, SAFETY_LEVEL};
 use crate::{commands, status};
 
 /// Constraints of all kinds: five for each of the 1,000 resources.
 pub(crate) const CONSTRAINTS_MAX: usize = 5000;
+
+/// The limit on volumes in release 0.2.0.
+const RELEASED_VOLUMES_MAX: usize = 256;
 
 /// Conditions in all rules together.
 const CONDITIONS_MAX: usize = 10_000;
@@ -45,9 +50,9 @@ const REVISIONS_MIN: usize = 2;
 /// The length to which a command is cut in the history and the timeline.
 const COMMAND_BYTES_MAX: usize = 4096;
 
-/// The stack that a thread needs to run the scheduler, which recurses along chains of constraints. A chain can include all 1,000
-/// resources. Only the pages that are used take memory.
-pub const STACK_BYTES: usize = 16 << 20;
+/// The stack that a thread needs to run the scheduler, which recurses along chains of constraints. A chain can include 1,000
+/// resources, and three for each volume. Only the pages that are used take memory.
+pub const STACK_BYTES: usize = 64 << 20;
 
 /// The limit that a change exceeds.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -113,6 +118,27 @@ pub fn check_change(before: Option<&Configuration>, after: &Configuration) -> Re
         }
     }
     Ok(())
+}
+
+/// Checks that every member of a cluster with this catalog level can change a configuration. Releases up to 0.2.0 count the
+/// resources of volumes towards their limit.
+///
+/// # Errors
+/// The configuration has too many resources for such a member.
+pub fn check_level(level: u32, configuration: &Configuration) -> Result<(), ConfigurationError> {
+    let count = tree::all(&configuration.services).len();
+    if level < SAFETY_LEVEL && count > SERVICES_MAX { Err(ConfigurationError::Services(count)) } else { Ok(()) }
+}
+
+/// Whether the volumes that `after` adds take the cluster beyond the limits of release 0.2.0.
+pub(crate) fn outgrows_released_limits(state: &ClusterState, after: &Catalog) -> bool {
+    let before = &state.catalog().volumes;
+    let services = || {
+        let added = after.volumes.iter().filter(|(name, _)| !before.contains_key(*name));
+        let added = added.map(|(_, it)| 2 + usize::from(it.mount.is_some()) + usize::from(it.vip.is_some()));
+        added.sum::<usize>() + state.configuration().map_or(0, |it| tree::all(&it.services).len())
+    };
+    after.volumes.len() > before.len() && (after.volumes.len() > RELEASED_VOLUMES_MAX || services() > SERVICES_MAX)
 }
 
 /// The number of top-level resources and constraints: a cheap estimate of a configuration's size.

@@ -214,7 +214,8 @@ fn run_lines(draft: &mut Draft, commands: &[(usize, Vec<String>)]) -> Result<(),
         // Each line takes longer than the one before, so a long file is refused without reading all of it.
         let (services, constraints) = (draft.configuration.services.len(), constraint_count(&draft.configuration));
         if services > 2 * check::SERVICES_MAX {
-            return Err(fault(CommandError::from(ConfigurationError::Services(services)).into()));
+            check::check_count(&draft.configuration, 2 * check::SERVICES_MAX)
+                .map_err(|error| fault(CommandError::from(error).into()))?;
         }
         if constraints > constraints_max {
             let (name, allowed) = ("the number of constraints".into(), format!("0 to {CONSTRAINTS_MAX}"));

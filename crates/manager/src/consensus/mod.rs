@@ -452,7 +452,12 @@ impl Consensus {
     ) -> Boxed<'a, Result<Vec<u8>, CallError>> {
         Box::pin(async move {
             if node != self.0.node {
-                let lane = if limit <= URGENT_TIMEOUT_MAX { lane_for(&body) } else { Lane::Bulk };
+                let lane = match kind {
+                    // The renewal of hundreds of leases is long, but must not wait behind a configuration.
+                    crate::member::message::RENEW => Lane::Urgent,
+                    _ if limit <= URGENT_TIMEOUT_MAX => lane_for(&body),
+                    _ => Lane::Bulk,
+                };
                 return self.inner().transport.request(node, lane, &format!("call {kind}"), body, limit).await;
             }
             let (reply, response) = oneshot::channel();

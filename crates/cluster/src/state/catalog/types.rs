@@ -17,8 +17,8 @@ use shimai_model::names;
 /// The pool that every node has without any setup.
 pub const DEFAULT_POOL: &str = "default";
 
-/// The largest number of volumes. Each takes up to four of the 1,000 cluster resources.
-pub const VOLUMES_MAX: usize = 256;
+/// The largest number of volumes. Each takes one of the 1,000 replication ports.
+pub const VOLUMES_MAX: usize = 1000;
 
 /// The largest number of snapshots of one volume. Every change of a volume sends its whole record through the log.
 pub const SNAPSHOTS_MAX: usize = 64;
