@@ -293,6 +293,7 @@ impl Controller {
                 is_back || !self.membership.has_quorum || deadlines.iter().flatten().any(|at| *at <= self.now);
             if self.poll_scope.begin(self.now, &self.state, self.resource_states.len(), is_forced) {
                 self.drive_holder(HolderEvent::Tick);
+                self.report_stray_volumes();
             }
             self.settle_outage();
             self.drive_executor(node::Event::Tick);

@@ -13,6 +13,7 @@ use super::volumes::{HandshakeData, Order, ReplicaEvent, ReplicaStatus};
 use super::{Action, Controller, ForceRequest, LogLevel};
 use crate::agents::{AgentCall, AgentResult};
 use crate::grants::{self, Grantee, HolderAction, HolderEvent, Permit, RoleStep};
+use crate::scheduler::bans;
 use crate::scheduler::effective::{HOLDER_SCORE, diskless_attribute, has_grants, resource_of};
 use crate::state::Entry;
 use crate::status::code;
@@ -563,6 +564,15 @@ impl Controller {
             self.check_disk_generations(&resource);
             self.report_peer_state(&resource);
         }
+    }
+
+    /// Asks for probes if a volume runs here although this node has ceased to be its host, as can happen while it is cut off.
+    pub(super) fn report_stray_volumes(&mut self) {
+        let volumes = &self.state.catalog().volumes;
+        let is_stray = |name: &String| volumes.get(name).is_some_and(|volume| volume.host(&self.node).is_none());
+        let has_stray = bans::probes_only_hosts(&self.state)
+            && self.resource_states.iter().any(|(name, it)| it.is_running() && is_stray(name));
+        self.propose_attribute(bans::STRAY_ATTRIBUTE, has_stray.then(|| "true".to_owned()));
     }
 
     pub(super) fn is_up(&self, resource: &str) -> bool {

@@ -6,11 +6,21 @@
 use std::collections::BTreeMap;
 
 use super::{effective, volume_users};
+use crate::configuration::rule::{Relation, Rule, ValueKind};
 use crate::configuration::score::Score;
-use crate::configuration::{Configuration, Location, tree};
+use crate::configuration::{Configuration, Discovery, Location, LocationRule, Node, ScoreSource, tree};
 use crate::state::ClusterState;
 use crate::state::catalog::{OperationKind, Volume};
 use crate::status::is_active;
+
+/// The attribute of a node that still runs a volume whose host it no longer is.
+pub(crate) const STRAY_ATTRIBUTE: &str = "#stray-volumes";
+
+/// Whether a volume is probed only on its hosts, and on nodes with [`STRAY_ATTRIBUTE`]. Otherwise the log and the status grow
+/// with members times volumes. A limit on the voters marks a large cluster, all of whose members set that attribute.
+pub(crate) fn probes_only_hosts(state: &ClusterState) -> bool {
+    state.catalog().voters_max.is_some()
+}
 
 /// Adds the bans to a compiled configuration. `shimai why` prints their ids.
 pub(crate) fn add_bans(configuration: &mut Configuration, state: &ClusterState) {
@@ -21,12 +31,19 @@ pub(crate) fn add_bans(configuration: &mut Configuration, state: &ClusterState) 
     if volumes.values().any(|volume| volume.restore.is_some()) {
         ban_users_during_restores(configuration, volumes);
     }
+    let probes_all = |node: &Node| !probes_only_hosts(state) || state.attribute(&node.name, STRAY_ATTRIBUTE).is_some();
+    let nodes: Vec<(&Node, bool)> = configuration.nodes.iter().map(|node| (node, probes_all(node))).collect();
     let roots = tree::roots(&configuration.services);
     for (service, resource) in effective::volumes(configuration) {
         let Some((volume, root)) = volumes.get(&resource).zip(roots.get(service.as_str())) else {
             continue;
         };
-        for node in configuration.nodes.iter().map(|node| &node.name) {
+        let probed = nodes.iter().filter(|(node, probes_all)| *probes_all || volume.host(&node.name).is_some());
+        let probed: Vec<&Node> = probed.map(|(node, _)| *node).collect();
+        if probed.len() < nodes.len() {
+            configuration.location_rules.push(ban_elsewhere(&resource, &root.id, &probed));
+        }
+        for node in probed.into_iter().map(|node| &node.name) {
             if let Some(reason) = ban_reason(state, &service, volume, node) {
                 configuration.locations.push(Location::new(
                     format!("{resource}-{reason}-on-{node}"),
@@ -36,6 +53,25 @@ pub(crate) fn add_bans(configuration: &mut Configuration, state: &ClusterState) 
                 ));
             }
         }
+    }
+}
+
+/// The rule that neither runs nor probes a volume on any node but these.
+fn ban_elsewhere(resource: &str, service: &str, nodes: &[&Node]) -> LocationRule {
+    // Rules compare names without regard to case.
+    let differs = |node: &&Node| Rule::Attribute {
+        attribute: "#id".into(),
+        relation: Relation::Different,
+        value: node.id.clone(),
+        kind: ValueKind::Integer,
+    };
+    LocationRule {
+        id: format!("{resource}-has-no-copy"),
+        service: service.to_owned(),
+        rule: Rule::All(nodes.iter().map(differs).collect()),
+        worth: ScoreSource::Score(Score::NEVER),
+        is_for_promoted: false,
+        discovery: Discovery::Never,
     }
 }
 

@@ -11,7 +11,7 @@ use crate::consensus::CallError;
 pub(crate) const QUICK_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A grant holder asks the leader to renew its leases. The reply is a `grants::Answer`, or there is none.
-pub(super) const RENEW: &str = "renew";
+pub(crate) const RENEW: &str = "renew";
 /// The leader sends a request to a node's executor.
 pub(super) const NODE_REQUEST: &str = "demand";
 /// A new leader asks which operations are in flight.

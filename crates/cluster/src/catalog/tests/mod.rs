@@ -12,6 +12,7 @@ mod requests;
 mod restores;
 #[path = "../../../../../tests/compat/samples.rs"]
 mod samples;
+mod scale;
 mod snapshot_parts;
 mod survivor;
 mod transactions;

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::commands;
 use crate::commands::{AdminOperation, ParsedCommand, service_control};
 use crate::configuration::score::Score;
-use crate::configuration::{Configuration, Location, Role, ScoreSource, tree};
+use crate::configuration::{Configuration, Location, LocationRule, Role, ScoreSource, tree};
 use crate::scheduler::{effective, schedule, volume_definitions};
 use crate::state::history::{self, Report};
 use crate::status::plan::{Placement, Plan, Reason};
@@ -52,6 +52,7 @@ struct Simulation {
     written: Configuration,
     /// Locations that follow from the status, which no command changes.
     derived: Vec<Location>,
+    derived_rules: Vec<LocationRule>,
     status: Status,
     now: Timestamp,
 }
@@ -82,6 +83,7 @@ impl Simulation {
     fn meets(&self, goal: AdviceGoal<'_>, service: &str) -> bool {
         let mut configuration = effective::compiled(&self.written);
         configuration.locations.extend_from_slice(&self.derived);
+        configuration.location_rules.extend_from_slice(&self.derived_rules);
         goal.is_met(&configuration, &schedule(&configuration, &self.status, self.now), service)
     }
 }
@@ -94,10 +96,12 @@ pub(crate) fn search(
     service: &str,
     goal: AdviceGoal<'_>,
 ) -> Option<String> {
-    let compiled = effective::compiled(written).locations;
-    let known: BTreeSet<&str> = compiled.iter().map(|location| location.id.as_str()).collect();
+    let compiled = effective::compiled(written);
+    let known: BTreeSet<&str> = tree::constraints(&compiled).map(String::as_str).collect();
     let derived = configuration.locations.iter().filter(|it| !known.contains(it.id.as_str())).cloned().collect();
-    let start = Simulation { written: written.clone(), derived, status: status.clone(), now };
+    let derived_rules =
+        configuration.location_rules.iter().filter(|it| !known.contains(it.id.as_str())).cloned().collect();
+    let start = Simulation { written: written.clone(), derived, derived_rules, status: status.clone(), now };
     let (mut simulation, mut chosen) = (start.clone(), Vec::new());
     candidates(written, status, &related(configuration, service)).into_iter().take(CANDIDATES_MAX).find(|command| {
         simulation.apply(command).is_some() && {
