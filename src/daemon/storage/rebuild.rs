@@ -16,6 +16,9 @@ use crate::manager::Manager;
 /// How often the leader looks at the time while a copy is lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The shortest time between two passes over the catalog.
+const PASS_INTERVAL: Duration = Duration::from_millis(200);
+
 /// The pause between two attempts for one volume. An attempt can fail for lack of a spare node, or be undone.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
@@ -44,10 +47,13 @@ pub(in crate::daemon) async fn run(manager: &Weak<Manager>) {
             }
             attempts.insert((*name).to_owned(), Instant::now());
         }
+        drop(lost);
+        drop(state);
+        sleep(PASS_INTERVAL).await;
         tokio::select! {
             result = states.changed() => if result.is_err() { return },
             result = leadership.changed() => if result.is_err() { return },
-            () = sleep(POLL_INTERVAL), if !lost.is_empty() => {}
+            () = sleep(POLL_INTERVAL), if !lost_since.is_empty() => {}
         }
     }
 }

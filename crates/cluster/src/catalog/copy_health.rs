@@ -20,8 +20,9 @@ pub(super) fn has_disk_problem(state: &ClusterState, name: &str, volume: &Volume
 /// Whether a node reports that it runs the volume without its disk, and its copy has left the in-sync set.
 #[must_use]
 pub fn has_lost_disk(state: &ClusterState, name: &str, node: &str) -> bool {
-    let problems = StorageReport::stored(&state.status, node, name).map(|it| it.condition.problems).unwrap_or_default();
-    !is_in_sync(state, name, node) && problems.iter().any(|problem| matches!(problem, StorageProblem::NoDisk { .. }))
+    let problems =
+        || StorageReport::stored(&state.status, node, name).map(|it| it.condition.problems).unwrap_or_default();
+    !is_in_sync(state, name, node) && problems().iter().any(|problem| matches!(problem, StorageProblem::NoDisk { .. }))
 }
 
 /// Whether the node is the same member as when its disk was last seen.

@@ -206,8 +206,10 @@ impl Controller {
             && self.leader_state.as_ref().is_none_or(LeaderState::is_idle);
         let next_poll = self.now + if is_idle { self.timing.renewal() } else { POLL_INTERVAL };
         let leader_state = self.leader_state.as_ref().and_then(|leader_state| leader_state.next_deadline(&self.state));
-        let own =
-            [self.executor.next_deadline(), self.holder.next_deadline(), self.next_resource_deadline(), leader_state];
+        // The monitors of many volumes run together at the next poll. A poll for each would make an idle node's work quadratic.
+        let batches_monitors = is_idle && self.replicas.len() > poll_scope::FEW_RESOURCES;
+        let executor = if batches_monitors { None } else { self.executor.next_deadline() };
+        let own = [executor, self.holder.next_deadline(), self.next_resource_deadline(), leader_state];
         own.into_iter().flatten().fold(next_poll, Instant::min)
     }
 

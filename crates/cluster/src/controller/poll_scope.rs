@@ -10,7 +10,7 @@ use crate::state::{ClusterState, Incarnation};
 use shimai_model::time::Instant;
 
 /// With up to this many resources, every poll visits all.
-const FEW_RESOURCES: usize = 8;
+pub(super) const FEW_RESOURCES: usize = 8;
 
 /// The time after which a poll visits all resources again.
 const FULL_PASS_INTERVAL: Duration = Duration::from_millis(250);

@@ -268,7 +268,14 @@ impl Holder {
     /// Processes an event and appends the resulting actions. `state` is this member's applied state, and `now` must be
     /// read after the event occurred.
     pub fn handle(&mut self, now: Instant, state: &ClusterState, event: Event, actions: &mut Vec<Action>) {
-        for (resource, record) in state.grants.records() {
+        // Both maps are sorted and have every volume of the cluster, so one pass finds the changes without lookups.
+        let mut known = self.leases.iter().peekable();
+        let changed = state.grants.records().filter(|(resource, record)| {
+            while known.next_if(|(name, _)| name.as_str() < *resource).is_some() {}
+            let lease = known.next_if(|(name, _)| name.as_str() == *resource);
+            lease.is_none_or(|(_, lease)| lease.record_version() != record.version)
+        });
+        for (resource, record) in changed.collect::<Vec<_>>() {
             if !self.leases.contains_key(resource) {
                 self.leases.insert(resource.to_owned(), LeaseState::default());
             }
@@ -280,9 +287,17 @@ impl Holder {
             }
             event => self.dispatch(now, event),
         }
-        let resources: Vec<String> = self.leases.keys().cloned().collect();
-        for resource in &resources {
-            self.with_lease(now, resource, actions, LeaseState::settle);
+        let Self { node, incarnation, settings, last_ticket, leases, .. } = self;
+        for (resource, lease) in leases {
+            lease.settle(&mut HolderContext {
+                now,
+                resource,
+                node,
+                incarnation: *incarnation,
+                settings,
+                last_ticket,
+                actions,
+            });
         }
         self.renew(now, actions);
     }
@@ -423,18 +438,23 @@ impl Holder {
 
     /// Renews all leases in one message, at the renewal interval or immediately if the grants have changed.
     fn renew(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let held = self.leases.iter().filter_map(|(resource, lease)| Some((resource.clone(), lease.epoch()?)));
-        let grants: BTreeMap<String, u64> = held.collect();
-        if grants.is_empty() {
+        let held = self.leases.iter().filter_map(|(resource, lease)| Some((resource, lease.epoch()?)));
+        if !self.holds_any_grant() {
             self.last_renewal = None;
             return;
         }
         let timing = self.settings.timing;
         match &self.last_renewal {
             None => self.last_replied = (now, false),
-            Some((last, at)) if *last == grants && now.since(*at) < timing.renewal() => return,
+            Some((last, at))
+                if now.since(*at) < timing.renewal()
+                    && held.clone().eq(last.iter().map(|(name, epoch)| (name, *epoch))) =>
+            {
+                return;
+            }
             Some(_) => {}
         }
+        let grants: BTreeMap<String, u64> = held.map(|(resource, epoch)| (resource.clone(), epoch)).collect();
         if !self.last_replied.1 && now.since(self.last_replied.0) >= timing.lease() / 2 {
             self.last_replied.1 = true;
             actions.push(Action::Silence);

@@ -49,6 +49,8 @@ struct Queue {
     first: u64,
     /// Whether the node has been without quorum since the last report.
     has_lost_quorum: bool,
+    /// The text in the log with which no report was due, until this queue changes. It is empty if the log had none.
+    settled_with: Option<String>,
 }
 
 impl Queue {
@@ -113,7 +115,10 @@ impl StorageReports {
     }
 
     fn update(&self, resource: &str, change: impl FnOnce(&mut Queue)) {
-        change(self.resources().entry(resource.to_owned()).or_default());
+        let mut resources = self.resources();
+        let queue = resources.entry(resource.to_owned()).or_default();
+        queue.settled_with = None;
+        change(queue);
         self.changed.notify_one();
     }
 
@@ -152,11 +157,17 @@ impl StorageReports {
         for name in names {
             let state = consensus.latest();
             let has_quorum = *consensus.has_quorum().borrow();
-            let stored = StorageReport::stored(&state.status, node, &name);
+            let text = state.attribute(node, &storage::attribute(&name)).unwrap_or_default();
             let report = self.resources().get_mut(&name).and_then(|queue| {
                 queue.has_lost_quorum |= !has_quorum;
                 let may_report = has_quorum && state.joins_of(node, start).is_some();
-                may_report.then(|| queue.report(&state, stored.as_ref(), start.random))?
+                if !may_report || !queue.has_lost_quorum && queue.settled_with.as_deref() == Some(text) {
+                    return None;
+                }
+                let stored = StorageReport::stored(&state.status, node, &name);
+                let report = queue.report(&state, stored.as_ref(), start.random);
+                queue.settled_with = report.is_none().then(|| text.to_owned());
+                report
             });
             let Some(report) = report else { continue };
             let subject = AttributeScope::Node { name: None, is_for_good: false };
