@@ -86,6 +86,9 @@ fn zeroed_growth(seed: u64) -> Profile {
 const CLUSTER_MUTANTS: &[MutantCase<Cluster>] = &[
     (Mutant::ContinueAloneWithoutGrant, 200, Cluster::generate),
     (Mutant::PromoteBeforeLeaseEnds, 200, takeovers),
+    (Mutant::LearnersConfirmLeader, 40, Cluster::with_learners),
+    (Mutant::LostVoterKeepsVote, 4, Cluster::with_learners),
+    (Mutant::VotersIgnoreZones, 4, Cluster::with_learners),
     (Mutant::InvalidateInSyncCopy, 2000, Cluster::invalidating),
     (Mutant::ReplyWithoutRecordUpdate, 200, Cluster::generate),
     (Mutant::ReplyBeforeRecordUpdate, 200, Cluster::generate),

@@ -4,10 +4,10 @@ use shimai::cluster::grants::FailoverMethod;
 use shimai::replica::settings::{Congestion, Fencing, ReadBalancing};
 use shimai::wire::packet::ReplicationProtocol;
 
-use super::operator;
 use super::process::Input;
 use super::raft::Store;
 use super::simulation::{ClusterSimulation, DATA, FenceRequest, Host, HostId, NAMES, Repair, ScheduledEvent};
+use super::{learners, operator};
 use crate::contents::{BLOCK, CLIENT_BLOCKS};
 use crate::profile::{self, MICROSECOND, MILLISECOND, SECOND};
 use crate::rng::Rng;
@@ -45,6 +45,10 @@ pub(crate) enum Fault {
     Replace,
     /// Cuts every link of both networks.
     Outage,
+    /// Cuts the leader and the learners off the other voters.
+    IsolateLeader,
+    /// An operator changes the rules for the votes.
+    MoveVote,
 }
 
 const DEFAULT_FAULTS: [Fault; 20] = [
@@ -87,6 +91,8 @@ pub(crate) struct Profile {
     pub(crate) seed: u64,
     /// The mechanism that lets one of two nodes continue alone, or `None` if there is an arbiter.
     pub(crate) means: Option<FailoverMethod>,
+    /// The number of members, if only some of them vote.
+    pub(crate) members: Option<usize>,
     /// The enabled faults, each with its mean interval.
     pub(crate) faults: Vec<(Fault, u64)>,
     /// How long faults are injected.
@@ -125,6 +131,7 @@ impl Profile {
             seed,
 
             means: None,
+            members: None,
             has_checksums: false,
             faults,
             horizon: rng.within(4, 16) * SECOND,
@@ -336,6 +343,8 @@ pub(crate) fn inject(sim: &mut ClusterSimulation, fault: Fault) {
                 cut_data(sim, 1 - any, end);
             }
         }
+        Fault::IsolateLeader => learners::isolate_leader(sim, end),
+        Fault::MoveVote => learners::move_vote(sim, with_data),
         Fault::Outage => cut_network(sim, |_, _| Some(end)),
         Fault::Pause | Fault::Suspend => {
             sim.pause(any, fault == Fault::Suspend);
@@ -403,7 +412,7 @@ pub(super) fn cut_network(sim: &mut ClusterSimulation, end: impl Fn(HostId, Host
 
 fn cut_control(sim: &mut ClusterSimulation, from: HostId, to: HostId, end: u64) {
     sim.note(|| format!("the Raft link from {} to {} is cut", NAMES[from], NAMES[to]));
-    sim.control_cut[from][to] = true;
+    sim.control_cut.insert((from, to));
     sim.schedule(end, ScheduledEvent::Repair(Repair::Control { from, to }));
 }
 
@@ -415,7 +424,7 @@ fn cut_data(sim: &mut ClusterSimulation, from: HostId, end: u64) {
 
 pub(crate) fn repair(sim: &mut ClusterSimulation, repair: Repair) {
     match repair {
-        Repair::Control { from, to } => sim.control_cut[from][to] = false,
+        Repair::Control { from, to } => _ = sim.control_cut.remove(&(from, to)),
         Repair::Data { from } => sim.pair.network.blocked[from] = false,
         Repair::Resume(host) => sim.resume(host),
         Repair::Start(host) => sim.start(host),

@@ -3,7 +3,7 @@
 //! The reference is the log up to the highest entry that any member has committed, which may be more than a given
 //! member knows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +11,14 @@ use std::time::Duration;
 use shimai::cluster::grants::{self, Record};
 use shimai::cluster::history::Report;
 use shimai::cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
+use shimai::cluster::voting::VotingChange;
 use shimai::model::state::{ConnectionState, Role};
 
+use super::learners;
 use super::operator::DesiredSettings;
 use super::raft::{self, LogEntry, Payload, Raft, Store};
 use super::replica::RESOURCE;
-use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, host_of};
+use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, TRIO, host_of};
 use crate::contents::CLIENT_BLOCKS;
 use crate::profile::SECOND;
 
@@ -39,19 +41,32 @@ impl Invariants {
     pub(crate) fn new(hosts: usize, desired: DesiredSettings) -> Self {
         let (mut invariants, slot) =
             (Self::default(), |payload| Rc::new(LogEntry { by: LeaderId::default(), payload }));
-        invariants.apply(slot(Payload::Voters((0..hosts).collect())));
+        invariants.apply(slot(Payload::Voters((0..hosts.min(TRIO)).collect())));
         invariants.apply(slot(Payload::Command(Entry::Found {
             name: "demo".into(),
             charter: Charter { number: 1, random: 1 },
         })));
         for (host, node) in NAMES[..hosts].iter().enumerate() {
-            let kind = if host < DATA { MemberKind::Node } else { MemberKind::Arbiter };
+            let kind = if host < DATA || hosts > TRIO { MemberKind::Node } else { MemberKind::Arbiter };
             let (addresses, fingerprint) = (Vec::new(), String::new());
             let member = Member { number: host as u64 + 1, kind, addresses, fingerprint, incarnation: None };
             invariants.apply(slot(Payload::Command(Entry::Admit { node: (*node).into(), member })));
         }
         invariants.apply(slot(Payload::Command(desired.entry(invariants.state()))));
+        if hosts > TRIO {
+            let limit = VotingChange::Limit(Some(if hosts < 9 { 3 } else { 5 }));
+            invariants.apply(slot(Payload::Command(learners::voting_entry(invariants.state(), limit))));
+        }
         invariants
+    }
+
+    pub(super) fn voters(&self) -> BTreeSet<HostId> {
+        raft::voters(&self.log)
+    }
+
+    /// The leader that wrote the last committed entry.
+    pub(super) fn last_leader(&self) -> LeaderId {
+        self.log.last().expect("the log has initial entries").by
     }
 
     /// Returns the store of a member that has the whole log.
@@ -107,6 +122,10 @@ impl ClusterSimulation {
             self.fail("C11", format_args!("the logs diverge at entry {committed}"));
         }
         for slot in raft.store.log.iter().take(committed).skip(known) {
+            if let Payload::Voters(voters) = &slot.payload {
+                self.note(|| format!("LOG the voters are {voters:?}"));
+                self.pair.count(learners::VOTER_CHANGES);
+            }
             let before = self.invariants.record().cloned().unwrap_or_default();
             let (true, Payload::Command(entry)) = (self.invariants.apply(slot.clone()), &slot.payload) else {
                 continue;
@@ -244,8 +263,9 @@ impl ClusterSimulation {
         let serves = |host| self.pair.facts(host, 0).is_some_and(|facts| facts.role == Role::Primary);
         let has_address = |host: HostId| self.hosts[host].address_until > self.now;
         let is_in_sync = |volume| self.pair.facts(holder, volume).is_some_and(|facts| facts.is_in_sync());
+        // In a cluster with learners, C19 checks the members that run.
         let is_idle = |host: &super::simulation::Host| {
-            host.process.as_ref().is_some_and(|it| it.controller.work().doing.is_empty())
+            host.process.as_ref().map_or(self.profile.members.is_some(), |it| it.controller.work().doing.is_empty())
         };
         let invariants = [
             (serves(holder), "the holder does not serve"),

@@ -14,6 +14,7 @@
 //! replacement                planned replacements of a daemon
 //! attachments                `volume attach` and `volume detach`
 //! outage                     outages without other faults
+//! learners                   large clusters, in which few members vote
 //! raft                       the model log
 //! clients                    applications
 //! ```
@@ -33,6 +34,7 @@ mod history;
 
 mod fencing;
 mod invariants;
+mod learners;
 mod operator;
 mod outage;
 pub(crate) mod power;

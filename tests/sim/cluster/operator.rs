@@ -13,7 +13,7 @@ use shimai::replica::settings::OnIoError;
 
 use super::process::Input;
 use super::replica::NextStep;
-use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, ScheduledEvent};
+use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, ScheduledEvent, TRIO};
 use crate::inspect::VolumeState;
 use crate::profile::{Fault, MILLISECOND, SECOND};
 
@@ -40,6 +40,7 @@ impl DesiredSettings {
             format!("constraint location data-clone rule role=Promoted score=500 '#uname' eq {}\n", NAMES[host])
         }));
         text.extend(self.standby.map(|host| format!("node standby {}\n", NAMES[host])));
+        text.extend((state.members.len() > TRIO).then(|| super::learners::configuration(state.members.len())));
         let bare = effective::written(&ClusterState { members: state.members.clone(), ..ClusterState::default() });
         let ConfigurationChange { configuration, .. } =
             commands::load(&bare, &text).unwrap_or_else(|error| panic!("{error}"));

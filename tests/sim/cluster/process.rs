@@ -13,7 +13,7 @@ use super::address::AddressLease;
 use super::power::Power;
 use super::raft::{Message, Payload, Raft};
 use super::replica::VolumeRequest;
-use super::simulation::{ClusterSimulation, FenceRequest, HostId, NAMES, Repair, ScheduledEvent, host_of};
+use super::simulation::{ClusterSimulation, FenceRequest, HostId, NAMES, Repair, ScheduledEvent, TRIO, host_of};
 use super::two_node;
 use crate::profile::{MILLISECOND, SECOND};
 
@@ -100,6 +100,8 @@ pub(crate) struct Process {
     retries: Vec<(Entry, u64, usize)>,
     /// Confirmed leadership checks, each with the log index that must be applied before it completes.
     leadership_checks: Vec<(u64, usize)>,
+    /// The first leadership check of this term that began after a later leader had committed an entry.
+    first_stale_check: Option<u64>,
     pub(crate) power: Power,
     /// The incarnation that is waiting for a lease renewal reply, by node.
     renewing: BTreeMap<String, Incarnation>,
@@ -141,7 +143,8 @@ impl Process {
             open: BTreeMap::new(),
             retries: vec![(Entry::Start { node, incarnation }, 0, 0)],
             leadership_checks: Vec::new(),
-            power: Power::new(clock, NAMES[host], &NAMES),
+            first_stale_check: None,
+            power: Power::new(clock, NAMES[host], &NAMES[..TRIO]),
             renewing: BTreeMap::new(),
             clock,
             renewed_at: clock,
@@ -185,7 +188,12 @@ impl Process {
             let is_delayed = self.raft.leader.is_none() || sim.distance(self.host, 0) > 0;
             self.raft.election_delay = if is_delayed { 2 * sim.arbiter_round_trip } else { 0 };
             self.raft.tick(self.clock.as_nanos(), &mut sim.rng, &mut out);
-            if sim.rng.below(10) == 0 {
+            if sim.profile.members.is_some() {
+                if self.leader_term.is_some() && sim.rng.below(5) == 0 {
+                    let wanted = self.wanted_voters();
+                    self.raft.approach_voters(&wanted, self.clock.as_nanos(), &mut out);
+                }
+            } else if sim.rng.below(10) == 0 {
                 self.raft.update_voters(sim.untrusted, self.clock.as_nanos(), &mut out);
             }
             self.send_raft(sim, out);
@@ -311,7 +319,7 @@ impl Process {
         }
         let leads = self.raft.leader_id().filter(|_| !self.is_raft_stopped);
         if std::mem::replace(&mut self.leader_term, leads) != leads {
-            (self.open, self.leadership_checks) = Default::default();
+            (self.open, self.leadership_checks, self.first_stale_check) = Default::default();
             (self.leader_terms, self.inherited) = (self.leader_terms + 1, self.raft.store.log.len());
             let leader_term = leads.map(|id| LeaderTerm {
                 number: self.leader_terms,
@@ -330,6 +338,9 @@ impl Process {
         self.leadership_checks.append(&mut self.raft.confirmed);
         let is_done = |(_, index): &mut (u64, usize)| self.inherited.max(*index) <= self.applied;
         for (round, _) in self.leadership_checks.extract_if(.., is_done).collect::<Vec<_>>() {
+            if self.first_stale_check.is_some_and(|first| round >= first) {
+                sim.fail("C18", format_args!("{} may renew leases although it has a successor", NAMES[self.host]));
+            }
             self.notify_controller(sim, Event::Confirmed { round, is_confirmed: true });
         }
     }
@@ -403,6 +414,9 @@ impl Process {
                 self.send(sim, self.host, ControlMessage::Propose { entry, by: self.leader_term }, delay);
             }
             Action::Confirm(round) => {
+                if sim.profile.members.is_some() && sim.invariants.last_leader().term > self.raft.store.term {
+                    self.first_stale_check.get_or_insert(round);
+                }
                 let mut out = Vec::new();
                 self.raft.confirm(round, self.clock.as_nanos(), &mut out);
                 self.send_raft(sim, out);
@@ -412,6 +426,9 @@ impl Process {
                 self.send_to_leader(sim, ControlMessage::Event(Event::Renewal(renewal)), 0);
             }
             Action::Answer { node, answer: reply } => {
+                if !self.voters.contains(&node) {
+                    sim.pair.count(super::learners::LEARNER_RENEWALS);
+                }
                 if let Some(start) = self.renewing.remove(&node) {
                     self.send(sim, host_of(&node), ControlMessage::Reply(start, Event::Renewed(reply)), 0);
                 }

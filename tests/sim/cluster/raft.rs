@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use shimai::cluster::state::{Charter, Entry, Incarnation, LeaderId};
 use shimai::manager::consensus::RaftTiming;
+use shimai::model::mutants::Mutant;
 
 use super::simulation::HostId;
 use crate::profile::MILLISECOND;
@@ -174,6 +175,26 @@ impl Raft {
         if is_settled && is_changed {
             self.propose(Payload::Voters(voters), now, out);
         }
+    }
+
+    /// Makes one change towards the `wanted` voters. A leader that has removed itself steps down.
+    pub(crate) fn approach_voters(&mut self, wanted: &BTreeSet<HostId>, now: u64, out: &mut Outbox) {
+        let Role::Leader(LeaderState { peers, .. }) = &self.role else { return };
+        let (mut next, committed) = (self.voters(), &self.store.log[..self.committed]);
+        // Changes by one voter are safe only after a commit in the leader's own term.
+        if next != voters(committed) || committed.last().is_none_or(|slot| slot.by.term != self.store.term) {
+            return;
+        }
+        if !next.contains(&self.me) {
+            (self.role, self.leader, self.store.has_led) = (Role::Follower, None, false);
+            return;
+        }
+        match (wanted.difference(&next).next().copied(), next.difference(wanted).next().copied()) {
+            (Some(host), _) if peers[&host].matched >= self.committed => next.insert(host),
+            (None, Some(host)) => next.remove(&host),
+            _ => return,
+        };
+        self.propose(Payload::Voters(next), now, out);
     }
 
     /// Returns the time of the last contact with a leader or, on the leader, with a majority. Returns `None` if that is
@@ -399,7 +420,9 @@ impl Raft {
         let Role::Leader(leader_state) = &mut self.role else { return };
         let (peers, me, confirmed) = (&leader_state.peers, self.me, &mut self.confirmed);
         leader_state.reads.retain(|(round, heartbeat, index)| {
-            let have = voters.iter().filter(|host| **host == me || peers[host].heartbeat >= *heartbeat).count();
+            let counted =
+                (0..self.members).filter(|host| voters.contains(host) || Mutant::LearnersConfirmLeader.active());
+            let have = counted.filter(|host| *host == me || peers[host].heartbeat >= *heartbeat).count();
             let is_open = have * 2 <= voters.len();
             if !is_open {
                 confirmed.push((*round, *index));

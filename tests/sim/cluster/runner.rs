@@ -2,6 +2,7 @@
 
 use super::attachments::{ATTACHED, Attachments};
 use super::faults::{self, Fault, Profile};
+use super::learners;
 use super::simulation::ClusterSimulation;
 use crate::checksums::Mode;
 use crate::profile::SECOND;
@@ -33,6 +34,7 @@ pub(super) fn run_fault_phase(sim: &mut ClusterSimulation) {
         super::faulty_disks::run_scenario(sim);
     }
     super::outage::run(sim);
+    learners::stop_half(sim);
     faults::begin(sim);
     let is_fault_free = sim.profile.faults.iter().all(|(fault, _)| matches!(fault, Fault::Move | Fault::Standby));
     let mut attachments = sim.profile.has_attachments.then(|| Attachments::new(sim.profile.seed, is_fault_free));
@@ -43,6 +45,7 @@ pub(super) fn run_fault_phase(sim: &mut ClusterSimulation) {
     }
     faults::repair_all(sim);
     attachments.iter_mut().for_each(|attachments| attachments.finish(sim));
+    learners::wait_for_voters(sim);
     run_until_stable(sim, STABLE_TIME);
     sim.are_clients_stopped = true;
     let deadline = sim.now + STABLE_TIME * 2;
@@ -178,6 +181,26 @@ fn invariants_hold_through_network_outages() {
 #[test]
 fn invariants_hold_while_a_pair_is_attached() {
     run_seeds_or(SEEDS.div_ceil(10), "pair_is_attached", Profile::attaching, ATTACHED);
+}
+
+#[test]
+fn invariants_hold_with_learners_and_changing_voters() {
+    run_seeds_or(SEEDS.div_ceil(25), "with_learners", Profile::with_learners, learners::LEARNER_RENEWALS);
+}
+
+/// A run with 100 members costs as much as hundreds with three.
+#[test]
+fn invariants_hold_with_many_members() {
+    let members = if cfg!(debug_assertions) { 12 } else { 100 };
+    let seeds = env_number("SHIMAI_GRANTS_SEEDS").unwrap_or(SEEDS).div_ceil(1500);
+    let (base, before) = (env_number("SHIMAI_SIM_BASE").unwrap_or(1), cpu_seconds());
+    let totals = run_each(base, seeds, |seed| run(Profile::with_members(seed, members), false), 1);
+    totals.report(cpu_seconds() - before);
+    if let Some((seed, failure)) = totals.failures.first() {
+        show(&Profile::with_members(*seed, members));
+        panic!("SHIMAI_SIM_BASE={seed} violates an invariant: {failure:?}");
+    }
+    assert!(totals.count(learners::VOTER_CHANGES) >= 6 * seeds, "three voters were not replaced");
 }
 
 #[test]

@@ -4,8 +4,9 @@
 //!
 //! A daemon's behaviour is in `process` and `replica`, and fault injection in `faults`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::sync::LazyLock;
 
 use shimai::cluster::fencing::call::FenceCall;
 use shimai::cluster::grants::QuorumMark;
@@ -29,7 +30,12 @@ use crate::rng::{Rng, mix};
 /// An index into `NAMES`.
 pub(crate) type HostId = usize;
 /// The host names. With three members, the last is the arbiter.
-pub(crate) const NAMES: [&str; 3] = ["alice", "bob", "carol"];
+pub(crate) static NAMES: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    let numbered = (TRIO..100).map(|host| &*format!("node{host}").leak());
+    ["alice", "bob", "carol"].into_iter().chain(numbered).collect()
+});
+/// The number of members in a cluster with an arbiter.
+pub(crate) const TRIO: usize = 3;
 /// The number of hosts with a replica.
 pub(crate) const DATA: usize = 2;
 
@@ -147,7 +153,8 @@ pub(crate) struct ClusterSimulation {
     arbiter_clock: Clock,
     /// The delay that stays on the links of the arbiter.
     pub(crate) arbiter_round_trip: u64,
-    pub(crate) control_cut: [[bool; 3]; 3],
+    /// The sender and the receiver of each control link that is cut.
+    pub(crate) control_cut: BTreeSet<(HostId, HostId)>,
     pub(crate) clients: Vec<Client>,
     pub(crate) rng: Rng,
     pub(crate) profile: Profile,
@@ -170,7 +177,7 @@ impl ClusterSimulation {
     pub(crate) fn new(profile: Profile, verbose: bool) -> Self {
         let mut rng = Rng::new(profile.seed);
         let desired = DesiredSettings { fences: profile.fences, ..DesiredSettings::default() };
-        let members = if profile.means.is_some() { DATA } else { NAMES.len() };
+        let members = if profile.means.is_some() { DATA } else { profile.members.unwrap_or(TRIO) };
         let invariants = Invariants::new(members, desired);
         let mut sim = Self {
             now: 0,
@@ -182,7 +189,7 @@ impl ClusterSimulation {
             collected_events: 0,
             arbiter_clock: Clock::new(rng.within(900, 1100), rng.within(SECOND, 1000 * SECOND)),
             arbiter_round_trip: 0,
-            control_cut: Default::default(),
+            control_cut: BTreeSet::new(),
             clients: Vec::new(),
             rng,
             profile,
@@ -385,7 +392,7 @@ impl ClusterSimulation {
     }
 
     pub(crate) fn send_message(&mut self, from: HostId, to: HostId, delay: u64, input: Input) {
-        if !self.control_cut[from][to] {
+        if !self.control_cut.contains(&(from, to)) {
             let at = self.now
                 + delay
                 + self.distance(from, to)
