@@ -25,7 +25,7 @@ use tempfile::TempDir;
 pub(crate) const NAMES: [&str; 3] = ["alpha", "bravo", "charlie"];
 
 /// The names of the nodes of a larger cluster, by side.
-pub(crate) const ALL_NAMES: [&str; 5] = ["alpha", "bravo", "charlie", "delta", "echo"];
+pub(crate) const ALL_NAMES: [&str; 6] = ["alpha", "bravo", "charlie", "delta", "echo", "foxtrot"];
 
 /// The number of bytes that `fill` writes.
 const FILL_BYTES: u32 = 1 << 20;
@@ -84,7 +84,7 @@ impl VolumeLab {
         Self::build(NAMES.len(), crash_point)
     }
 
-    /// Like `new`, with up to five nodes.
+    /// Like `new`, with up to six nodes.
     pub(crate) fn with_nodes(count: usize) -> Self {
         Self::build(count, None)
     }

@@ -1,5 +1,7 @@
 //! Tests of distant voters, of members without a vote, and of a member whose state disk hangs.
 
+use crate::harness::network::{address, inside};
+use crate::harness::tools::run;
 use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
 use crate::member_faults::{DistantLink, StateDisk};
@@ -71,6 +73,53 @@ fn cluster_keeps_three_voters_when_one_is_lost() {
     assert_prints(&lab, 3, "quorum voters 3", " of 3 are present");
     lab.kill(1);
     lab.ok(3, "node attribute delta rack=1");
+}
+
+#[test]
+fn volume_of_learners_outlasts_the_loss_of_every_voter() {
+    let mut lab = VolumeLab::with_nodes(6);
+    assert_prints(&lab, 5, "quorum voters 3", "The cluster keeps 3 voters");
+    (3..6).for_each(|side| _ = lab.ok(0, &format!("quorum votes {} 0", ALL_NAMES[side])));
+    until("two learners close their connections", WAIT_TIMEOUT, || {
+        let open =
+            run(inside(&lab.network.namespaces[5], "ss").args(["-Htn", "state", "established", "dst", &address(4)]));
+        if open.is_empty() { Ok(()) } else { Err(open) }
+    });
+    assert!(lab.refused(5, "stonith confirm echo").contains("echo is alive"));
+    lab.ok(5, "volume create data --size 8M --nodes delta,echo,foxtrot");
+    lab.fill("data", 7);
+    let mut client = lab.open(lab.primary("data"), "data");
+    for (voter, name) in ALL_NAMES.into_iter().enumerate().take(3) {
+        lab.kill(voter);
+        lab.wait_for_output(5, "quorum status", &format!("{name}: MISSING"));
+        lab.wait_for_output(5, &format!("quorum votes {} auto", ALL_NAMES[voter + 3]), "Votes: 3 of 3");
+        client.write(0, &[7; 4096]).expect("the session continues");
+    }
+    assert_prints(&lab, 5, "quorum status", "Members without a vote: alpha, bravo, charlie");
+}
+
+#[test]
+fn voters_pass_their_votes_on_before_they_shut_down() {
+    let mut lab = VolumeLab::with_nodes(5);
+    lab.ok(4, "quorum voters 3");
+    for side in [1, 0, 2] {
+        assert_eq!(lab.nodes[side].stop(), Some(0));
+    }
+    lab.wait_for_output(4, "quorum status", "Votes: 2 of 3");
+    lab.ok(4, "node attribute echo rack=1");
+}
+
+#[test]
+fn member_follows_a_leader_that_joined_while_it_was_down() {
+    let mut lab = VolumeLab::unjoined(3, None);
+    lab.ok(0, &format!("cluster init lab --address {}", address(0)));
+    lab.join(1, &lab.ok(0, "cluster token"));
+    lab.ok(0, "quorum votes bravo 0");
+    lab.kill(1);
+    lab.join(2, &lab.ok(0, "cluster token"));
+    assert_prints(&lab, 2, "quorum votes alpha 0", "Votes: 1 of 1");
+    lab.start(1, None);
+    lab.wait_for_members();
 }
 
 #[test]
