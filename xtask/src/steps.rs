@@ -418,6 +418,11 @@ pub(crate) const BENCH: &[Step] = &[
     function("watching", "the cost of health checks and scrapes", monitoring::monitoring),
     function("configuration", "990 services and 2,000 constraints beside a volume", configuration::configuration),
     function("volumes", "volume create, the pause of a snapshot, and the failover of 100 volumes", volumes::volumes),
+    function(
+        "members",
+        "idle volumes, and twelve members with many volumes (SHIMAI_BENCH_SECONDS)",
+        crate::bench::members::members,
+    ),
     function("backup", "backup and restore, compared with qemu-img (SHIMAI_BENCH_MIB)", crate::bench::backup::backup),
     cargo(
         "stalls",

@@ -1,4 +1,4 @@
-//! A cluster of three daemons on the loopback interface, and a client that keeps writing to one of its volumes.
+//! A cluster of daemons on the loopback interface, and a client that keeps writing to one of its volumes.
 
 #![allow(clippy::disallowed_methods, reason = "the cluster is polled, and the client is rate-limited")]
 
@@ -29,7 +29,12 @@ pub(super) fn member_address(subnet: u8, node: u8) -> IpAddr {
     IpAddr::from([127, 0, 17 + subnet, 1 + node])
 }
 
-/// Three members. They are killed on drop.
+/// The name of a member. The names sort in the order of the numbers.
+pub(super) fn host(node: usize) -> String {
+    HOSTS.get(node).map_or_else(|| format!("node{node:02}"), |name| (*name).to_owned())
+}
+
+/// The members. They are killed on drop.
 pub(super) struct Cluster {
     daemons: Vec<Child>,
     has_arbiter: bool,
@@ -52,35 +57,49 @@ impl Cluster {
 
     /// Starts three members without resources. Clusters that run together need different subnets.
     pub(super) fn of_members(subnet: u8) -> Result<Self> {
+        Self::of_size(subnet, HOSTS.len())
+    }
+
+    /// Like `of_members`, with any number of members.
+    pub(super) fn of_size(subnet: u8, count: usize) -> Result<Self> {
         let address = |node| TcpListener::bind((member_address(subnet, node), 0))?.local_addr();
         let mut cluster = Self::new(false)?;
         fs::write(cluster.path("shimai.conf")?, "")?;
-        cluster.form(&[address(0)?, address(1)?, address(2)?])?;
-        cluster.wait_for(2, "status", "Online: [ alpha bravo charlie ]")?;
+        cluster.form(&(0..).take(count).map(address).collect::<Result<Vec<_>, _>>()?)?;
+        cluster.wait_until_online()?;
         Ok(cluster)
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.daemons.len()
+    }
+
+    pub(super) fn wait_until_online(&self) -> Result<()> {
+        let names: Vec<String> = (0..self.size()).map(host).collect();
+        self.wait_for(2, "status", &format!("Online: [ {} ]", names.join(" ")))
     }
 
     /// Starts the daemons with the configuration in `HOST.conf` or else `shimai.conf`, and joins them at these addresses.
     pub(super) fn form(&mut self, addresses: &[SocketAddr]) -> Result<()> {
-        for node in 0..HOSTS.len() {
+        for node in 0..addresses.len() {
             self.daemons.push(self.spawn(node)?);
             self.wait_for(node, "check liveness", "")?;
         }
         self.run_cli(0, &format!("cluster init bench --address {}", addresses[0]))?;
-        for node in 1..HOSTS.len() {
+        for (node, address) in addresses.iter().enumerate().skip(1) {
             let token = self.path("token")?;
             fs::write(&token, self.run_cli(0, "cluster token")?)?;
             let mut join = self.command("shimai", node)?;
-            join.args(["cluster", "join", "--address", &addresses[node].to_string()]).stdin(fs::File::open(token)?);
+            join.args(["cluster", "join", "--address", &address.to_string()]).stdin(fs::File::open(token)?);
             let joined = join.output()?;
-            ensure!(joined.status.success(), "{} cannot join: {joined:?}", HOSTS[node]);
+            ensure!(joined.status.success(), "{} cannot join: {joined:?}", host(node));
         }
         Ok(())
     }
 
     fn spawn(&self, node: usize) -> Result<Child> {
         let mut daemon = self.command("shimaid", node)?;
-        daemon.arg("--state-dir").arg(self.path(&format!("{}-state", HOSTS[node]))?);
+        daemon.arg("--state-dir").arg(self.path(&format!("{}-state", host(node)))?);
         daemon.env("SHIMAI_LOG", "warn,openraft=off").args(self.is_arbiter(node).then_some("--arbiter"));
         Ok(daemon.stdin(Stdio::null()).spawn()?)
     }
@@ -108,10 +127,10 @@ impl Cluster {
     fn command(&self, name: &str, node: usize) -> Result<Command> {
         let mut command = program(name);
         if name == "shimai" || !self.is_arbiter(node) {
-            let own = self.path(&format!("{}.conf", HOSTS[node]))?;
+            let own = self.path(&format!("{}.conf", host(node)))?;
             command.arg("--config").arg(if own.exists() { own } else { self.path("shimai.conf")? });
         }
-        command.args(["--node", HOSTS[node], "--run-dir"]).arg(self.path(HOSTS[node])?);
+        command.args(["--node", &host(node), "--run-dir"]).arg(self.path(&host(node))?);
         Ok(command)
     }
 
@@ -139,6 +158,10 @@ impl Cluster {
     /// The CPU time of all daemons so far.
     pub(super) fn cpu_seconds(&self) -> Result<f64> {
         self.daemons.iter().map(cpu_seconds).sum()
+    }
+
+    pub(super) fn cpu_seconds_of(&self, node: usize) -> Result<f64> {
+        cpu_seconds(&self.daemons[node])
     }
 
     /// The most that a daemon has had resident.

@@ -33,7 +33,7 @@ fn start_cluster() -> Result<Cluster> {
     for node in 0..ARBITER {
         cluster.run_cli(node, "create-md --force data")?;
     }
-    cluster.form(&addresses)?;
+    cluster.form(&addresses[..3])?;
     cluster.run_cli(0, "resource create data volume promotable")?;
     cluster.wait_for(0, "primary --force --yes data", "")?;
     cluster.wait_for(0, "status", "up to date on [ alpha bravo ]")?;

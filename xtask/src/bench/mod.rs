@@ -17,6 +17,7 @@ pub(crate) mod defaults;
 mod delay_proxy;
 mod latency_floor;
 mod load;
+pub(crate) mod members;
 pub(crate) mod mirror;
 pub(crate) mod monitoring;
 mod network;

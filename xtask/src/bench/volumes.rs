@@ -62,7 +62,7 @@ pub(crate) fn volumes() -> Result<()> {
     measure_many_volumes(count)
 }
 
-fn print_row(what: &str, value: f64, unit: &str, most: Option<f64>) {
+pub(super) fn print_row(what: &str, value: f64, unit: &str, most: Option<f64>) {
     let goal = most.map(|most| format!("≤ {most}{unit}{}", if value <= most { "" } else { " **missed**" }));
     println!("| {what} | {}{unit} | {} |", format_number(value), goal.unwrap_or_default());
 }
@@ -173,7 +173,7 @@ fn measure_many_volumes(count: usize) -> Result<()> {
 }
 
 /// Waits until every volume is served with both copies in sync, and returns the list of volumes.
-fn wait_until_ready(cluster: &Cluster) -> Result<Vec<Value>> {
+pub(super) fn wait_until_ready(cluster: &Cluster) -> Result<Vec<Value>> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let volumes: Vec<Value> = serde_json::from_str(&cluster.run_cli(CLIENT, "volume list --json")?)?;
