@@ -151,6 +151,11 @@ fn adjust_shows_a_plan_and_then_does_it() {
         node.ok(&["adjust", RESOURCE]);
         assert_eq!(node.ok(&["adjust", "--dry-run", RESOURCE]), "");
     }
+    cluster.a.edit_config("resync-rate 300M", "resync-rate 300M; checksum-cache 1G; scrub-rate 2M");
+    for verb in [&["adjust", "--dry-run", RESOURCE][..], &["adjust", RESOURCE]] {
+        assert_eq!(cluster.a.ok(verb), "adjust data    # checksum-cache, scrub-rate\n");
+    }
+    assert_eq!(cluster.a.ok(&["adjust", "--dry-run", RESOURCE]), "");
     for node in cluster.nodes() {
         node.edit_config("protocol C", "protocol A");
         let plan = node.ok(&["adjust", "--dry-run", RESOURCE]);

@@ -43,6 +43,8 @@ enum AdjustStep {
     Move,
     /// Change the options of the named sections online.
     Options(Vec<&'static str>),
+    /// Change the named options of the checksums, which the end of every plan applies.
+    Checksums(Vec<&'static str>),
     /// Set an option that takes effect at the next attach. Holds the volume's index and the option's name.
     Deferred(usize, &'static str),
     /// Attach the disk of the diskless volume with this index.
@@ -63,7 +65,9 @@ impl fmt::Display for StepDisplay<'_> {
             AdjustStep::Up => write!(f, "up {name}"),
             AdjustStep::Restart(what) => write!(f, "down {name} && up {name}    # {what}"),
             AdjustStep::Move => write!(f, "disconnect {name} && connect {name}    # addresses"),
-            AdjustStep::Options(what) => write!(f, "adjust {name}    # {}", what.join(", ")),
+            AdjustStep::Options(what) | AdjustStep::Checksums(what) => {
+                write!(f, "adjust {name}    # {}", what.join(", "))
+            }
             AdjustStep::Deferred(index, what) => {
                 let number = number(*index);
                 write!(f, "detach {name}/{number} && attach {name}/{number}    # {what}; not done by adjust")
@@ -313,7 +317,12 @@ pub(in crate::daemon) async fn plan_and_report(
     multi_copy::check_configuration(node, config, &wanted)?;
     // Refuse a `resync-after` cycle before making any change.
     node.refuse_resync_cycle(config, &wanted)?;
-    let adjust_plan = compare(node, wanted).await?;
+    let mut adjust_plan = compare(node, wanted).await?;
+    if let Some((running, _)) = &adjust_plan.running {
+        let wanted = super::automatic_options::defining_config(node, config, name)?.checksums(&adjust_plan.wanted);
+        let changed = super::checksums::changed_options(&running.checksum_options(), &wanted);
+        adjust_plan.steps.extend((!changed.is_empty()).then_some(AdjustStep::Checksums(changed)));
+    }
     for line in adjust_plan.lines() {
         out.send(Response::Text(line)).await;
     }
@@ -428,7 +437,7 @@ async fn apply(
         AdjustStep::Options(_) | AdjustStep::Deferred(..) => apply_options(running, wanted, target, attached).await,
         AdjustStep::Attach(volume) => running.attach(*volume).await,
         AdjustStep::Connect => running.command(connect).await,
-        AdjustStep::Up | AdjustStep::Restart(_) => Ok(()),
+        AdjustStep::Up | AdjustStep::Restart(_) | AdjustStep::Checksums(_) => Ok(()),
     }
 }
 

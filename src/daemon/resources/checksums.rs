@@ -14,3 +14,16 @@ pub(super) fn spec(config: &ChecksumConfig) -> ChecksumSpec {
 pub(super) fn scrub_options(config: &ChecksumConfig) -> ScrubOptions {
     ScrubOptions { interval: config.scrub_interval, rate: config.scrub_rate }
 }
+
+/// The names of the options that differ for any volume.
+pub(super) fn changed_options(now: &[ChecksumConfig], wanted: &[ChecksumConfig]) -> Vec<&'static str> {
+    let volumes = || now.iter().zip(wanted);
+    let rows = [
+        (volumes().any(|(old, new)| old.is_enabled != new.is_enabled), "checksums"),
+        (volumes().any(|(old, new)| old.disk != new.disk), "checksum-disk"),
+        (volumes().any(|(old, new)| old.cache_bytes != new.cache_bytes), "checksum-cache"),
+        (volumes().any(|(old, new)| old.scrub_interval != new.scrub_interval), "scrub-interval"),
+        (volumes().any(|(old, new)| old.scrub_rate != new.scrub_rate), "scrub-rate"),
+    ];
+    rows.into_iter().filter(|(is_changed, _)| *is_changed).map(|(_, name)| name).collect()
+}

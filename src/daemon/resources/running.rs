@@ -60,6 +60,8 @@ struct Configured {
     sent: Resource,
     /// Options that an operator has set since the last `adjust`.
     overrides: Vec<OptionOverride>,
+    /// The checksum options that the resource was last given, by volume.
+    checksums: Vec<ChecksumConfig>,
 }
 
 impl RunningResource {
@@ -74,7 +76,12 @@ impl RunningResource {
         let spawned = spawn_blocking(move || ResourceHandle::spawn_extended(spec, extensions)).await;
         let handle = spawned.map_err(|_| EngineError::NotRunning)??;
         tracing::info!(resource = %name, "up");
-        let configured = Mutex::new(Configured { sent: resource.clone(), used: resource, overrides: Vec::new() });
+        let configured = Mutex::new(Configured {
+            sent: resource.clone(),
+            used: resource,
+            overrides: Vec::new(),
+            checksums: Vec::new(),
+        });
         Ok(Self { handle, state_dir, rules, configured, is_stopping: AtomicBool::new(false) })
     }
 
@@ -254,8 +261,13 @@ impl RunningResource {
         self.handle.set_automatic_options(automatic).map_err(|error| self.unreachable(error))
     }
 
+    pub(super) fn checksum_options(&self) -> Vec<ChecksumConfig> {
+        self.configured().checksums.clone()
+    }
+
     /// Sets the options of the checksums and of the scrub, by volume.
     pub(in crate::daemon) fn set_checksum_options(&self, volumes: &[ChecksumConfig]) -> Result<(), RequestError> {
+        self.configured().checksums = volumes.to_vec();
         let sent = self.handle.set_scrub_options(volumes.iter().map(checksums::scrub_options).collect());
         sent.and_then(|()| self.handle.set_checksums(volumes.iter().map(checksums::spec).collect()))
             .map_err(|error| self.unreachable(error))
