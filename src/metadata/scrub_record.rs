@@ -91,6 +91,7 @@ mod tests {
         record.encode_into(&mut block);
         assert_eq!(&block[0xE80..0xE88], b"SHSC\0\0\0\x03");
         assert_eq!(&block[0xE88..0xEC8], [1, 2, 3, 4, 5, 6, 7, 0].map(u64::to_be_bytes).as_flattened());
+        assert_eq!(&block[0xE80..0xF00], include_bytes!("../../tests/compat/fixtures/scrub-record.bin"));
         assert_eq!(ScrubRecord::decode(&block), Some(record));
         block[0xE8F] ^= 1;
         assert_eq!(ScrubRecord::decode(&block), None);
