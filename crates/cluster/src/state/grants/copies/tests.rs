@@ -51,6 +51,32 @@ fn seed_returns_to_the_two_copy_rules_but_the_level_stays() {
 }
 
 #[test]
+fn from_level_3_only_the_last_holder_is_granted_outside_the_in_sync_set() {
+    let not_counted = |node: &str| refused(GrantRefusal::NotCounted(node.into()));
+    let drop_holder = |sample: &mut Sample| {
+        let entry = GrantEntry::Drop { claim: sample.claim(), node: "a".into(), generations: BTreeMap::new() };
+        sample.apply_grant(entry).unwrap();
+        sample.restart("a");
+    };
+    let mut sample = held_by_a("a b c", 1, "a b");
+    drop_holder(&mut sample);
+    assert_eq!(sample.grant_to("a"), not_counted("a"), "a member of release 0.2.0 refuses it too");
+
+    let mut sample = held_by_a("a b c", 1, "a b");
+    let mut edit = Edit::new(&sample.state, Timestamp(0), 1);
+    edit.require_safety_level();
+    edit.change_grant("data", GrantChange::SetCopies { set: sample.copies().set.clone() });
+    let entry = edit.into_entry(sample.state.catalog().version + 1, "a").unwrap();
+    sample.apply(&entry).unwrap();
+    drop_holder(&mut sample);
+    assert_eq!(serde_json::to_value(sample.copies()).unwrap()["holder_behind"], "a");
+    assert_eq!(sample.grant_to("c"), not_counted("c"));
+    assert_eq!((sample.grant_to("a"), sample.in_sync().as_str()), (Ok(()), "b"));
+    sample.grant_to("b").unwrap();
+    assert_eq!(sample.grant_to("a"), not_counted("a"));
+}
+
+#[test]
 fn rules_do_not_change_under_a_holder() {
     let mut sample = Sample::with_copies("a b c", 2, "a b");
     let set = sample.copies().set.clone();
