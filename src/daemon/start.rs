@@ -153,6 +153,9 @@ fn exit_with_process(process: i32) -> anyhow::Result<()> {
 }
 
 fn serve(invocation: Invocation) -> anyhow::Result<()> {
+    if invocation.no_programs {
+        crate::io::configured_programs::forbid();
+    }
     invocation.checksum_memory.into_iter().for_each(|mib| crate::engine::set_checksum_cache_bytes(mib << 20));
     let Invocation { arguments, nbd_shared_listen, io_backend, device_front_end, device_timeout, pod_mode, .. } =
         invocation;

@@ -114,6 +114,10 @@ pub(super) fn report_unconfigured(
 
 /// Runs a handler to completion and logs its output. Returns `None` if it cannot be run.
 fn run_handler(resource: &str, name: &str, command: &Command) -> Option<Exit> {
+    if let Err(error) = crate::io::configured_programs::check() {
+        tracing::error!(resource, "handler {name}: {error}");
+        return None;
+    }
     let report = match run(command) {
         Ok(report) => report,
         Err(error) => {

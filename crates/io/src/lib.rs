@@ -20,6 +20,7 @@ pub mod bulk;
 pub mod capabilities;
 pub mod cgroup;
 pub mod clock;
+pub mod configured_programs;
 pub mod connections;
 pub mod date;
 pub mod descriptor;

@@ -61,7 +61,7 @@ async fn run(call: AlertCall) {
     environment.entry("PATH".into()).or_insert_with(|| PATH.into());
     let environment = environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
     let program = Program { path: path.clone().into(), environment, ..Program::default() };
-    let result = match program::run(program, timeout).await {
+    let result = match program::run_configured(program, timeout).await {
         Ok(result) => result,
         Err(error) => return tracing::warn!(alert, recipient, "{path} cannot be run: {error}"),
     };

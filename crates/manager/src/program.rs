@@ -97,6 +97,12 @@ pub async fn run(program: Program, limit: Duration) -> io::Result<ProgramResult>
     run_labelled(program, limit, None).await
 }
 
+/// As [`run`], for a program that the cluster's configuration names.
+pub(crate) async fn run_configured(program: Program, limit: Duration) -> io::Result<ProgramResult> {
+    shimai_io::configured_programs::check()?;
+    run(program, limit).await
+}
+
 /// As [`run`]. With a label, the program's output goes to the log too.
 pub(crate) async fn run_labelled(
     program: Program,

@@ -136,6 +136,9 @@ pub struct Invocation {
     /// The most memory for the cached checksums of all volumes; the default depends on the machine's memory
     #[arg(long, value_name = "MIB", env = "SHIMAI_CHECKSUM_MEMORY", value_parser = value_parser!(u64).range(1..=1 << 20))]
     pub checksum_memory: Option<u64>,
+    /// Run no resource agents, handlers, alerts, fence agents or other configured programs; volumes and virtual IPs still work
+    #[arg(long, env = "SHIMAI_NO_PROGRAMS")]
+    pub no_programs: bool,
     /// Only check the options, and exit; `shimai replace-daemon` asks the installed program this way
     #[arg(long, hide = true)]
     pub check_replacement: bool,
@@ -148,6 +151,7 @@ impl From<Arguments> for Invocation {
             nbd_shared_listen: None,
             io_backend: None,
             checksum_memory: None,
+            no_programs: false,
             check_replacement: false,
             device_front_end: FrontEnd::Auto,
             pod_mode: false,

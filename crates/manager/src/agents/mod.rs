@@ -243,6 +243,10 @@ impl AgentHost {
             Ok(name) => name,
             Err(error) => return AgentResult::because(code::NOT_CONFIGURED, error.to_string()),
         };
+        // That includes `mount`, which could replace the node's programs.
+        if let Err(error) = shimai_io::configured_programs::check() {
+            return AgentResult::because(code::NOT_INSTALLED, error.to_string());
+        }
         match &name.class {
             AgentClass::Ocf { provider } => self.run_ocf(provider, &name.kind, call).await,
             AgentClass::Lsb => self.run_init_script(&name.kind, call).await,

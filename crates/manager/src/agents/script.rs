@@ -57,7 +57,7 @@ impl AgentHost {
         let path = self.find_ocf(provider, kind).ok_or(MetadataError::NotInstalled)?;
         let known = BTreeMap::from([("OCF_RESOURCE_TYPE".into(), kind.into())]);
         let program = program(&path, &["meta-data"], self.ocf_environment(known));
-        let run_for_result = program::run(program, limit).await?;
+        let run_for_result = program::run_configured(program, limit).await?;
         match run_for_result.ending {
             ProgramExit::Exited(0) => Ok(String::from_utf8_lossy(&run_for_result.output).into_owned()),
             _ => Err(MetadataError::Failed(to_agent_result(&run_for_result, limit))),

@@ -174,7 +174,7 @@ async fn run_program(path: PathBuf, input: Vec<u8>, limit: Duration) -> FenceRes
         [("PATH", PATH), ("LC_ALL", "C.UTF-8")].map(|(name, value)| (OsString::from(name), OsString::from(value)));
     let program = Program { path, arguments: Vec::new(), environment: environment.into(), input };
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    match program::run(program, limit).await {
+    match program::run_configured(program, limit).await {
         Err(error) => FenceResult::Failed(format!("it cannot be started: {error}")),
         Ok(result) => match result.ending {
             ProgramExit::Exited(code) => {

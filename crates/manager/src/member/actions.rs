@@ -187,7 +187,10 @@ impl MemberTask {
     fn run_policy_program(&self, line: String, query: &PolicyInput) {
         let input = message::encode(query);
         self.spawn_for_controller(async move {
-            Some(controller::Event::Policy(program::run_line(&line, input, policy::TIMEOUT).await))
+            Some(controller::Event::Policy(match shimai_io::configured_programs::check() {
+                Ok(()) => program::run_line(&line, input, policy::TIMEOUT).await,
+                Err(error) => Err(error.to_string()),
+            }))
         });
     }
 

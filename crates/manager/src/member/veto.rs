@@ -101,5 +101,8 @@ async fn exec(wanted: &Tiebreakers) -> Option<String> {
 
 /// Runs a shell command, and returns its failure unless it exits with 0.
 async fn run_check(line: String) -> Option<String> {
+    if let Err(error) = shimai_io::configured_programs::check() {
+        return Some(error.to_string());
+    }
     program::run_line(&line, Vec::new(), CHECK_TIMEOUT).await.err()
 }

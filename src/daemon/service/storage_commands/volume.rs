@@ -30,6 +30,7 @@ pub(super) async fn perform(context: &Context, state: Arc<ClusterState>, action:
     let run = Run::new(context, name, Arc::clone(&state)).await?;
     let manager = &run.manager;
     check_is_not_in_files(manager, &state, name, action)?;
+    check_needs_no_forbidden_program(action)?;
     let placement = PlacementCheck::begin(manager, &state, action).await;
     match action {
         Action::CreateVolume(request) => run.create(request).await?,
@@ -76,6 +77,21 @@ fn check_is_not_in_files(manager: &Manager, state: &ClusterState, name: &str, ac
     }
     let message = format!("{name} is defined in .res files, and this command needs a volume; adopt it first");
     Err(CatalogError::usage(message).next(format!("volume adopt {name}")))
+}
+
+/// Refuses a mount or a handler that this daemon would not run.
+fn check_needs_no_forbidden_program(action: &Action) -> Outcome {
+    let (Action::CreateVolume(CreateVolume { mount, options, .. })
+    | Action::SetVolume(SetVolume { mount, options, .. })) = action
+    else {
+        return Ok(());
+    };
+    let sets_handler = options.iter().any(|(name, value)| !value.is_empty() && definition::is_handler(name));
+    if sets_handler || mount.as_ref().is_some_and(|directory| !directory.is_empty()) {
+        crate::io::configured_programs::check()
+            .map_err(|error| CatalogError::of(ErrorKind::Denied, error.to_string()))?;
+    }
+    Ok(())
 }
 
 /// One run of a command on one volume.

@@ -226,6 +226,11 @@ pub(in crate::daemon) fn portable_options(volume: &Volume) -> std::collections::
     portable.map(|(spec, value)| (spec.name.to_owned(), value.clone())).collect()
 }
 
+/// Whether the value of an option is a command.
+pub(in crate::daemon) fn is_handler(name: &str) -> bool {
+    find_option(name).is_ok_and(|spec| spec.section.keyword() == "handlers")
+}
+
 fn find_option(name: &str) -> Result<&'static OptionSpec, CatalogError> {
     SECTIONS.into_iter().find_map(|section| options::find(section, name)).ok_or_else(|| {
         let known = SECTIONS.into_iter().flat_map(options::section).filter(|spec| spec.effect).map(|spec| spec.name);
