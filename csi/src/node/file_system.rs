@@ -6,10 +6,8 @@ use tokio::process::Command;
 
 use super::device::Device;
 use super::host::{HostError, run};
+use crate::names::fingerprint;
 use crate::request::FileSystem;
-
-/// The label of the driver's file systems. It distinguishes an interrupted mkfs from data that an operator has copied in.
-const LABEL: &str = "shimai-csi";
 
 /// The exit code of blkid for a device without a signature, and for one that cannot be read.
 const BLKID_NOTHING_FOUND: i32 = 2;
@@ -18,7 +16,19 @@ const BLKID_NOTHING_FOUND: i32 = 2;
 pub(super) struct Signature {
     /// The type of the file system, container or partition table.
     pub(super) kind: String,
-    pub(super) is_from_driver: bool,
+    label: Option<String>,
+}
+
+impl Signature {
+    /// Whether the driver has created it for this volume. That distinguishes an interrupted mkfs from data that was copied in.
+    pub(super) fn was_created_for(&self, volume: &str) -> bool {
+        self.label == Some(label(volume))
+    }
+}
+
+/// XFS allows 12 bytes.
+fn label(volume: &str) -> String {
+    format!("csi-{:.8}", fingerprint(volume))
 }
 
 pub(super) async fn probe(device: &Device) -> Result<Option<Signature>, HostError> {
@@ -28,17 +38,17 @@ pub(super) async fn probe(device: &Device) -> Result<Option<Signature>, HostErro
     };
     let field = |prefix| output.lines().find_map(|line| line.strip_prefix(prefix));
     let kind = field("TYPE=").or_else(|| field("PTTYPE="));
-    Ok(kind.map(|kind| Signature { kind: kind.into(), is_from_driver: field("LABEL=") == Some(LABEL) }))
+    Ok(kind.map(|kind| Signature { kind: kind.into(), label: field("LABEL=").map(Into::into) }))
 }
 
 /// Creates a file system, and makes it durable.
-pub(super) async fn create(device: &Device, kind: FileSystem) -> Result<(), HostError> {
+pub(super) async fn create(device: &Device, kind: FileSystem, volume: &str) -> Result<(), HostError> {
     // The volume may grow a lot, and its next device may have larger sectors. A new volume has nothing to discard.
     let (program, options): (_, &[_]) = match kind {
         FileSystem::Ext4 => ("mkfs.ext4", &["-F", "-T", "default", "-b", "4096", "-m", "0", "-E", "nodiscard"]),
         FileSystem::Xfs => ("mkfs.xfs", &["-f", "-s", "size=4096", "-K"]),
     };
-    run(Command::new(program).args(["-q", "-L", LABEL]).args(options).arg(&device.path)).await?;
+    run(Command::new(program).args(["-q", "-L", &label(volume)]).args(options).arg(&device.path)).await?;
     device.flush().await
 }
 

@@ -173,9 +173,9 @@ impl Staging<'_> {
 
     async fn format(&self, device: &Device) -> Result<(), Status> {
         if let Access::Mount { kind, .. } = self.access
-            && file_system::probe(device).await?.is_none_or(|it| it.is_from_driver)
+            && file_system::probe(device).await?.is_none_or(|it| it.was_created_for(self.volume))
         {
-            file_system::create(device, kind.unwrap_or_default()).await?;
+            file_system::create(device, kind.unwrap_or_default(), self.volume).await?;
         }
         Ok(())
     }
