@@ -1,0 +1,12 @@
+//! Calls the program `shimai-csi` over gRPC, with real daemons, devices and mounts.
+//!
+//! The tests need root, and the packages iproute2, libnbd-bin, e2fsprogs and xfsprogs. `SHIMAI_PROGRAMS` names the directory
+//! with `shimai` and `shimaid`.
+
+mod calls;
+mod controller;
+mod crashes;
+mod faults;
+mod machines;
+mod node;
+mod sockets;

@@ -1,0 +1,134 @@
+//! The Node service: file systems, raw devices, growth, and the rule for formatting.
+
+use shimai_csi::proto::csi::CreateVolumeRequest;
+use tonic::Code;
+
+use crate::calls::{MIB, assert_refused, at_least, new_clone, new_volume};
+use crate::machines::{cluster, until};
+
+#[tokio::test]
+async fn ext4_is_published_once_for_each_target_with_its_flags() {
+    let (_switch, [machine]) = cluster().await;
+    machine.create(new_volume("data", "", 1)).await.unwrap();
+    assert_refused(machine.publish("data", "", "data", false).await, Code::FailedPrecondition, "stage it first");
+    machine.stage("data", "").await.unwrap();
+    // The driver recognizes its mount even without the record.
+    machine.sh("rm -r ~/run/csi; mkdir '/srv/two words'; ln -s 'two words' /srv/link");
+    for _ in 0..2 {
+        machine.mount("data", "ext4").await.unwrap();
+        machine.publish("data", "", "link/reader", true).await.unwrap();
+    }
+    assert_eq!(
+        machine.sh("findmnt -no OPTIONS -S /dev/shimai/data | cut -d, -f1,2"),
+        "rw,nosuid\nrw,nosuid\nro,nosuid"
+    );
+    assert_eq!(machine.sh("echo one >/srv/data/file; cat /srv/link/reader/file"), "one");
+    assert_refused(machine.publish("data", "", "link/reader", false).await, Code::AlreadyExists, "other settings");
+    for kind in ["xfs", "block"] {
+        assert_refused(machine.stage("data", kind).await, Code::AlreadyExists, "unstage it first");
+    }
+    assert_refused(machine.unstage("data").await, Code::FailedPrecondition, "still published");
+    assert_refused(machine.delete("data").await, Code::FailedPrecondition, "attached");
+    machine.unpublish("other", "data").await.unwrap();
+
+    let (before, condition) = machine.statistics("data").await.unwrap();
+    assert!(!condition.abnormal && before.available > 0, "{before:?} {condition:?}");
+    machine.sh("fallocate -l 1M /srv/data/large");
+    assert_eq!(machine.statistics("data").await.unwrap().0.used, before.used + MIB);
+
+    machine.expand("data", 64 * MIB).await.unwrap();
+    let grown = machine.expand_on_node("data").await;
+    if machine.succeeds("setpriv --dump | grep -q sys_resource") {
+        assert_eq!(grown.unwrap(), 64 * MIB);
+        assert!(machine.statistics("data").await.unwrap().0.total > 48 * MIB);
+    } else {
+        assert_refused(grown, Code::FailedPrecondition, "CAP_SYS_RESOURCE");
+    }
+
+    for _ in 0..2 {
+        machine.unpublish("data", "link/reader").await.unwrap();
+        machine.unmount("data").await.unwrap();
+    }
+    machine.sh("test ! -e /srv/data; test ! -e /srv/link/reader");
+    machine.assert_released().await;
+}
+
+#[tokio::test]
+async fn xfs_grows_in_use_and_its_larger_clone_mounts_beside_it() {
+    let (_switch, [machine]) = cluster().await;
+    assert_eq!(machine.create(new_volume("data", "xfs", 1)).await.unwrap().capacity_bytes, 300 * MIB);
+    machine.mount("data", "xfs").await.unwrap();
+    machine.sh("echo one >/srv/data/file");
+    let before = machine.statistics("data").await.unwrap().0.total;
+    let request = CreateVolumeRequest { capacity_range: at_least(340 * MIB), ..new_clone("twin", "", "data") };
+    let clone = machine.create(request.clone()).await.unwrap();
+    assert_eq!(machine.create(request).await.unwrap(), clone);
+    machine.mount("twin", "").await.unwrap();
+    assert_eq!(machine.sh("echo two >/srv/data/file; cat /srv/twin/file"), "one");
+
+    machine.expand("data", 340 * MIB).await.unwrap();
+    for volume in ["twin", "data"] {
+        if volume == "data" {
+            assert_eq!(machine.expand_on_node(volume).await.unwrap(), 340 * MIB);
+        }
+        assert_eq!(machine.statistics(volume).await.unwrap().0.total, before + 40 * MIB);
+        assert_eq!(machine.expand_on_node(volume).await.unwrap(), 340 * MIB);
+        machine.unmount(volume).await.unwrap();
+        machine.delete(volume).await.unwrap();
+    }
+    machine.until_empty().await;
+}
+
+#[tokio::test]
+async fn raw_device_grows_and_keeps_its_number_after_a_failure() {
+    let (_switch, [machine]) = cluster().await;
+    machine.create(new_volume("data", "block", 1)).await.unwrap();
+    for _ in 0..2 {
+        machine.mount("data", "block").await.unwrap();
+    }
+    assert_refused(machine.publish("data", "block", "reader", true).await, Code::FailedPrecondition, "read-only");
+    machine.expand("data", 2 * MIB).await.unwrap();
+    until("the device has grown", async || machine.statistics("data").await.unwrap().0.total == 2 * MIB).await;
+    machine.sh("test -b /srv/data; echo one | dd of=/srv/data bs=1M seek=1 conv=fsync");
+
+    machine.restart_driver("", "").await;
+    let is_open = "ls -l /proc/$(<~/driver.pid)/fd | grep -q /srv/data";
+    until("the new driver has opened the device", async || machine.succeeds(is_open)).await;
+    machine.sh("shimai volume detach data --force");
+    machine.create(new_volume("next", "block", 1)).await.unwrap();
+    machine.mount("next", "block").await.unwrap();
+    assert!(!machine.succeeds("dd if=/srv/data of=/dev/null bs=4k count=1 iflag=direct"));
+
+    machine.unmount("data").await.unwrap();
+    machine.mount("data", "block").await.unwrap();
+    assert_eq!(machine.sh("dd if=/srv/data bs=1 skip=1M count=3"), "one");
+    for volume in ["data", "next"] {
+        machine.unmount(volume).await.unwrap();
+    }
+    machine.assert_released().await;
+}
+
+#[tokio::test]
+async fn volume_that_may_have_data_is_never_formatted() {
+    let (_switch, [machine]) = cluster().await;
+    for volume in ["damaged", "raw", "copied"] {
+        machine.create(new_volume(volume, "ext4", 1)).await.unwrap();
+    }
+    machine.mount("damaged", "ext4").await.unwrap();
+    machine.sh("echo precious >/srv/damaged/file");
+    machine.unmount("damaged").await.unwrap();
+    assert_refused(machine.stage("damaged", "xfs").await, Code::FailedPrecondition, "contains ext4, not xfs");
+    machine.mount("raw", "block").await.unwrap();
+    machine.unmount("raw").await.unwrap();
+    machine.sh(
+        "shimai volume create manual --size 16M --copies 1; shimai volume attach damaged; shimai volume attach copied
+         dd if=/dev/shimai/damaged of=/dev/shimai/copied bs=64k conv=sparse,fsync; wipefs -a /dev/shimai/damaged
+         shimai volume detach damaged; shimai volume detach copied",
+    );
+    for volume in ["damaged", "raw", "manual"] {
+        assert_refused(machine.stage(volume, "ext4").await, Code::FailedPrecondition, "may have data");
+    }
+    machine.assert_released().await;
+    machine.mount("copied", "ext4").await.unwrap();
+    assert_eq!(machine.sh("cat /srv/copied/file"), "precious");
+}
