@@ -252,9 +252,7 @@ fn schedule_view(volume: &str, id: ScheduleId, schedule: &Schedule) -> ScheduleV
 
 /// The version of the view: a sum of counters that only grow. The timeline counts the arrivals and losses of nodes.
 pub(crate) fn version(state: &ClusterState) -> u64 {
-    state.catalog().version
-        + state.timeline.last()
-        + state.grants.records().map(|(_, record)| record.version).sum::<u64>()
+    state.catalog().version + state.timeline.last() + state.grants.version()
 }
 
 pub(crate) fn operation_view(state: &ClusterState, record: &RequestRecord) -> OperationView {

@@ -404,6 +404,10 @@ pub enum Mutant {
     LateDemotionOfAttachedVolume = 263,
     /// The role does not move to the node of a new attachment.
     AttachmentAttractsNoRole = 264,
+    /// A new grant record repeats the epochs and versions of a removed one.
+    NewRecordRepeatsEpochs = 380,
+    /// A node keeps a grant whose record was removed.
+    GrantOutlivesRecord = 381,
 }
 
 impl Mutant {

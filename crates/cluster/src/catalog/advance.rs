@@ -310,6 +310,7 @@ fn commit_delete(edit: &mut Edit<'_>, name: &str, volume: Volume, keeps_disks: b
     {
         return undo(edit, name, &nodes, &error.message);
     }
+    super::deleted_records::remove_deleted_records(edit);
     // Disks that stay can be used again from a `.res` file, and the grant record says which of them are in sync.
     if !keeps_disks && volume.copies.values().all(|copy| copy.disk.pool.is_some()) {
         edit.change_grant(name, GrantChange::Clear);

@@ -88,7 +88,7 @@ impl<'a> Edit<'a> {
     pub fn change_grant(&mut self, resource: &str, change: GrantChange) {
         match change {
             GrantChange::SetCopies { .. } => self.require_copies_level(),
-            GrantChange::ChangeRules { .. } => self.require_safety_level(),
+            GrantChange::ChangeRules { .. } | GrantChange::Remove => self.require_safety_level(),
             _ => {}
         }
         self.grants.push((resource.into(), grant_version(self.state, resource), change));

@@ -24,6 +24,7 @@ mod command;
 mod copy_health;
 mod copy_set;
 mod create;
+mod deleted_records;
 mod description;
 mod edit;
 mod exports;
@@ -76,6 +77,7 @@ pub use copy_set::{
     QUORUM_OPTIONS, check_quorum_options, is_filled, is_leaving, is_multi_copy_option, serving_site, site_sizes,
 };
 pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, check_unused_name, copy_count, plan_create};
+pub(crate) use deleted_records::deleted_records;
 pub use description::{DiskDescription, DiskRole, disk_descriptions};
 pub use edit::Edit;
 pub use exports::{NewExport, export_volume, unexport_volume};

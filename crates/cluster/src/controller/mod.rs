@@ -296,6 +296,7 @@ impl Controller {
             if self.poll_scope.begin(self.now, &self.state, self.resource_states.len(), is_forced) {
                 self.drive_holder(HolderEvent::Tick);
                 self.report_stray_volumes();
+                self.forget_deleted_volumes();
             }
             self.settle_outage();
             self.drive_executor(node::Event::Tick);

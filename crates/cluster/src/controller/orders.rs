@@ -44,6 +44,12 @@ pub(super) enum OrderPurpose {
     Release,
 }
 
+impl PendingOrders {
+    pub(super) fn is_pending_for(&self, resource: &str) -> bool {
+        self.pending.values().any(|(other, _)| other == resource)
+    }
+}
+
 impl Controller {
     /// Sends an order to a replica without waiting for its result.
     pub(super) fn send_order(&mut self, resource: &str, order: Order) {

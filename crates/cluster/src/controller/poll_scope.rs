@@ -42,7 +42,7 @@ impl PollScope {
     /// Begins a poll of a node with `count` resources, and returns whether it visits all. `is_forced` demands that.
     pub(super) fn begin(&mut self, now: Instant, state: &ClusterState, count: usize, is_forced: bool) -> bool {
         let members = state.members.iter().map(|(name, it)| (it.incarnation, crate::catalog::is_online(state, name)));
-        let versions = state.grants.records().map(|(_, record)| record.version).sum();
+        let versions = state.grants.version();
         let inputs = SharedInputs { versions, members: members.collect() };
         let is_current = self
             .last_full_pass

@@ -566,6 +566,20 @@ impl Controller {
         }
     }
 
+    /// Drops the state of the stopped resources whose grant records were removed.
+    pub(super) fn forget_deleted_volumes(&mut self) {
+        if self.resource_states.len() > self.state.grants.records().count() {
+            self.resource_states.retain(|name, it| {
+                let has_calls = !it.promote_calls.is_empty() || !it.demote_calls.is_empty();
+                it.is_in_sync.is_none()
+                    || it.is_running()
+                    || has_calls
+                    || self.holder.knows(name)
+                    || self.orders.is_pending_for(name)
+            });
+        }
+    }
+
     /// Asks for probes if a volume runs here although this node has ceased to be its host, as can happen while it is cut off.
     pub(super) fn report_stray_volumes(&mut self) {
         let volumes = &self.state.catalog().volumes;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use super::lease::{LeaseTiming, Permit, Renewal, RenewalReply};
 use super::lease_state::{HolderContext, LeaseState, OutageWait, RoleStep};
 use crate::state::grants::record::{GrantEntry, Grantee};
+use crate::state::grants::removed::RemovedRecords;
 use crate::state::{ClusterState, Incarnation};
 use shimai_model::ids::Ticket;
 use shimai_model::mutants::Mutant;
@@ -202,6 +203,8 @@ pub struct Holder {
     seed: u64,
     last_ticket: u64,
     leases: BTreeMap<String, LeaseState>,
+    /// The removals of records that `leases` reflects.
+    removed: RemovedRecords,
     /// The number of the last renewal. `sent` has the send time of each renewal that may still be answered.
     nonce: u64,
     sent: BTreeMap<u64, Instant>,
@@ -224,6 +227,7 @@ impl Holder {
             seed: incarnation.random ^ incarnation.counter.rotate_left(32),
             last_ticket: 0,
             leases: BTreeMap::new(),
+            removed: RemovedRecords::default(),
             nonce: 0,
             sent: BTreeMap::new(),
             last_reply: None,
@@ -268,6 +272,7 @@ impl Holder {
     /// Processes an event and appends the resulting actions. `state` is this member's applied state, and `now` must be
     /// read after the event occurred.
     pub fn handle(&mut self, now: Instant, state: &ClusterState, event: Event, actions: &mut Vec<Action>) {
+        self.drop_removed_records(now, state, actions);
         // Both maps are sorted and have every volume of the cluster, so one pass finds the changes without lookups.
         let mut known = self.leases.iter().peekable();
         let changed = state.grants.records().filter(|(resource, record)| {
@@ -387,6 +392,27 @@ impl Holder {
             Event::Stopped { resource } => self.update_lease(&resource, LeaseState::on_stopped),
             Event::Overtaken { .. } | Event::Tick => {}
         }
+    }
+
+    /// Ends the grants whose records are gone. A node that was cut off may not have seen their ends.
+    fn drop_removed_records(&mut self, now: Instant, state: &ClusterState, actions: &mut Vec<Action>) {
+        let removed = state.grants.removed();
+        if std::mem::replace(&mut self.removed, removed) == removed || Mutant::GrantOutlivesRecord.active() {
+            return;
+        }
+        let gone: Vec<String> =
+            self.leases.keys().filter(|name| state.grants.record(name).is_none()).cloned().collect();
+        for resource in gone {
+            self.with_lease(now, &resource, actions, |lease, context| {
+                lease.on_record(&super::Record::default(), context)
+            });
+        }
+        self.leases.retain(|_, lease| !lease.is_obsolete());
+    }
+
+    /// Whether the holder keeps any state for a resource.
+    pub(crate) fn knows(&self, resource: &str) -> bool {
+        self.leases.contains_key(resource)
     }
 
     fn update_lease(&mut self, resource: &str, work: impl FnOnce(&mut LeaseState)) {

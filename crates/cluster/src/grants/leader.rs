@@ -173,6 +173,11 @@ impl Leader {
             Event::Decided { resource } => {
                 if let Some(term) = &mut self.term {
                     term.proposed.remove(&resource);
+                    if term.last_renewed.len() > 2 * state.grants.records().count() {
+                        let is_known =
+                            |name: &String| term.proposed.contains_key(name) || state.grants.record(name).is_some();
+                        term.last_renewed.retain(|name, _| *name == resource || is_known(name));
+                    }
                 }
             }
             Event::Tick => {}

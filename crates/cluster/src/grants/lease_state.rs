@@ -152,6 +152,14 @@ impl LeaseState {
         self.record.version
     }
 
+    /// Whether the resource had a record that is gone, and nothing is left to do about it.
+    pub(super) fn is_obsolete(&self) -> bool {
+        self.reported_in_sync.is_some()
+            && self.record.version == 0
+            && self.stopping.is_none()
+            && self.outage_wait == OutageWait::Minimal
+    }
+
     /// Processes a new version of the grant record, which may start or end a tenure.
     pub(super) fn on_record(&mut self, record: &Record, context: &mut HolderContext<'_>) {
         if record.version == self.record.version {

@@ -168,7 +168,8 @@ impl Overview {
             current_on: record.counted.keys().cloned().collect(),
             dependents: dependents.remove(resource).unwrap_or_default(),
         };
-        self.volumes = state.grants.records().map(volume).collect();
+        let deleted = crate::catalog::deleted_records(state);
+        self.volumes = state.grants.records().filter(|(name, _)| !deleted.contains(name)).map(volume).collect();
         for (node, known) in &state.status.nodes {
             self.failures.extend(known.failures.iter().map(|failure| FailureLine {
                 service: failure.service.clone(),

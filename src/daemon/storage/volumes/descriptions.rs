@@ -54,7 +54,7 @@ pub(in crate::daemon) async fn keep_descriptions(node: Weak<Node>, manager: Weak
 
 /// A number that grows whenever a description can have changed.
 fn version(state: &ClusterState) -> u64 {
-    state.catalog().version + state.grants.records().map(|(_, record)| record.version).sum::<u64>()
+    state.catalog().version + state.grants.version()
 }
 
 async fn describe_pool(

@@ -4,6 +4,7 @@ mod absent_hosts;
 mod attachments;
 mod copies;
 mod damaged_copies;
+mod deleted_records;
 mod exports;
 mod model;
 mod node_choice;

@@ -64,6 +64,8 @@ pub enum GrantChange {
         /// The copy set. `None` for the two-copy rules.
         set: Option<CopySet>,
     },
+    /// Removes a record that `Clear` has emptied.
+    Remove,
 }
 
 /// The changed records of the catalog, with the versions that the change is based on.

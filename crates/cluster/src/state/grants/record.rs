@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::copies::{CopyEntry, CopyRecord};
+use super::removed::RemovedRecords;
 use crate::state::catalog::transaction::is_zero;
 use crate::state::catalog::{Catalog, GrantChange};
 use crate::state::{Incarnation, LeaderId};
@@ -445,6 +446,8 @@ pub struct GrantLedger {
     /// The highest catalog level that a transaction has asked for; 0 if none has.
     #[serde(default, skip_serializing_if = "is_zero")]
     level: u32,
+    #[serde(default, skip_serializing_if = "RemovedRecords::is_empty")]
+    removed: RemovedRecords,
 }
 
 fn is_unused(catalog: &Catalog) -> bool {
@@ -471,7 +474,10 @@ impl GrantLedger {
         {
             return Err(GrantRefusal::Unfit(grantee.node.clone()));
         }
-        let mut record = self.records.get(resource).cloned().unwrap_or_default();
+        let (known, new) = (self.records.get(resource), self.removed.new_record());
+        // The first forced grant of a resource expects version 0.
+        let next_version = known.unwrap_or(&new).version + 1;
+        let mut record = known.cloned().unwrap_or(Record { version: 0, ..new });
         match self.copies.get_mut(resource) {
             Some(copies) => {
                 let mut changed = copies.clone();
@@ -483,7 +489,7 @@ impl GrantLedger {
             }
             None => record.apply_entry(by, entry, &latest)?,
         }
-        record.version += 1;
+        record.version = next_version;
         self.records.insert(resource.to_owned(), record);
         Ok(())
     }
@@ -504,7 +510,11 @@ impl GrantLedger {
         change: &GrantChange,
         latest: impl Fn(&str) -> Option<Incarnation>,
     ) {
-        let record = self.records.entry(resource.to_owned()).or_default();
+        if *change == GrantChange::Remove {
+            self.copies.remove(resource);
+            return self.records.remove(resource).iter().for_each(|record| self.removed.add(record));
+        }
+        let record = self.records.entry(resource.to_owned()).or_insert_with(|| self.removed.new_record());
         record.version += 1;
         if let GrantChange::Uncount { node } = change {
             if record.holder.is_none() {
@@ -569,6 +579,16 @@ impl GrantLedger {
     #[must_use]
     pub fn copies(&self, resource: &str) -> Option<&CopyRecord> {
         self.copies.get(resource)
+    }
+
+    /// A number that grows with every change of a record.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.removed.version_sum() + self.records.values().map(|record| record.version).sum::<u64>()
+    }
+
+    pub(crate) const fn removed(&self) -> RemovedRecords {
+        self.removed
     }
 
     /// All records, sorted by resource name.

@@ -1,0 +1,81 @@
+//! The removal of the grant records of deleted volumes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::*;
+use crate::grants::{Holder, HolderAction as Action, HolderEvent as Event, HolderSettings as Settings};
+use shimai_model::time::Instant;
+
+impl Cluster {
+    fn serve_new(&mut self, name: &str) {
+        self.plan(&request(name), Origin::Blank { size: MIB }).unwrap();
+        self.settle(name);
+        assert!(self.grant(name, "a"));
+    }
+
+    fn delete_now(&mut self, name: &str) {
+        self.edit(|edit, _| plan_delete(edit, name, false)).unwrap();
+        self.settle(name);
+    }
+}
+
+#[test]
+fn removal_bounds_the_records_and_never_repeats_an_epoch_or_a_version() {
+    let (mut cluster, mut seen, mut version) = (Cluster::new().at_safety_level(), BTreeMap::new(), 0);
+    let mut check = |state: &ClusterState, name: &'static str| {
+        let record = state.grants.record(name).unwrap();
+        let before = seen.insert(name, (record.epoch, record.version)).unwrap_or_default();
+        assert!(before.0 < record.epoch && before.1 < record.version, "R1: {name} repeats {record:?}");
+        assert!(std::mem::replace(&mut version, state.grants.version()) < state.grants.version());
+    };
+    for name in ["one", "two", "three", "one", "one", "three"] {
+        cluster.serve_new(name);
+        check(&cluster.state, name);
+        cluster.delete_now(name);
+        check(&cluster.state, name);
+        assert_eq!(Vec::from_iter(cluster.state.grants.records().map(|(name, _)| name)), [name]);
+    }
+    // The name now belongs to a resource of the `.res` files.
+    let (grantee, lost, found, generations) = (cluster.grantee("a"), BTreeSet::new(), [(0, 4)].into(), [(0, 8)].into());
+    let entry = GrantEntry::Force { grantee, lost, version: 0, found, generations, judged: None };
+    assert!(cluster.apply(&Entry::Grant { resource: "two".into(), entry }));
+    check(&cluster.state, "two");
+}
+
+#[test]
+fn removal_ends_the_tenure_of_a_node_that_has_missed_the_delete() {
+    let (mut cluster, mut actions) = (Cluster::new().at_safety_level(), Vec::new());
+    let mut holder = Holder::new("a".into(), cluster.grantee("a").incarnation, Settings::default());
+    cluster.serve_new("one");
+    holder.handle(Instant::default(), &cluster.state, Event::Tick, &mut actions);
+    cluster.delete_now("one");
+    for name in ["two", "three"] {
+        cluster.serve_new(name);
+        cluster.delete_now(name);
+        holder.handle(Instant::default(), &cluster.state, Event::Stopped { resource: "one".into() }, &mut actions);
+        assert!(actions.iter().any(|it| matches!(it, Action::End { .. })), "R2: the tenure continues");
+    }
+    assert!(!holder.knows("one") && !holder.knows("two"));
+}
+
+#[test]
+fn records_stay_while_a_member_may_run_an_earlier_release() {
+    let mut cluster = Cluster::new();
+    for name in ["one", "two"] {
+        cluster.serve_new(name);
+        cluster.delete_now(name);
+    }
+    assert_eq!((crate::catalog::deleted_records(&cluster.state).len(), cluster.state.required_level()), (2, 1));
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn suite_finds_every_mutant() {
+    use shimai_model::mutants::Mutant;
+    for (mutant, invariant) in [(Mutant::NewRecordRepeatsEpochs, "R1: "), (Mutant::GrantOutlivesRecord, "R2: ")] {
+        let mut test = std::process::Command::new(std::env::current_exe().unwrap());
+        test.args(["deleted_records::removal_", "--nocapture"]).env("MUTANT", (mutant as u32).to_string());
+        let errors = String::from_utf8(test.output().unwrap().stderr).unwrap();
+        assert!(errors.contains(invariant), "{mutant:?} was not found: {errors}");
+    }
+}
