@@ -8,8 +8,8 @@
 //!
 //! Invariant: while an attachment has a device, no other node holds the grant, and no plan demotes its node (`scheduler::pins`).
 
-use super::change::{check_managed, idle_volume};
-use super::change_copies::will_leave;
+use super::change::check_managed;
+use super::change_copies::{volume_for_new_host, will_leave};
 use super::create::{check_node, check_schedulable};
 use super::placement::promotion_ban;
 use super::writers::{Writer, WriterKind, check_new_writer};
@@ -69,7 +69,7 @@ fn add_temporary_host(edit: &mut Edit<'_>, name: &str, node: &str, offers: &Node
     // The host of the previous attachment is about to free its place.
     let is_transient = !edit.catalog.volume(name)?.temporary_hosts.is_empty();
     let request = NewCopy { node: node.into(), is_diskless: true, ..NewCopy::default() };
-    idle_volume(edit, name).map_err(transient)?;
+    volume_for_new_host(edit, name, &request).map_err(transient)?;
     plan_add_copy(edit, name, &request, offers)
         .map_err(|error| if is_transient && error.is_usage { transient(error) } else { error })?;
     edit.volume(name)?.temporary_hosts.insert(node.into());

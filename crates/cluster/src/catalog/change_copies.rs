@@ -12,8 +12,9 @@ use super::create::{check_node, check_pool, check_pool_on, check_room, check_sch
 use super::node_choice::best_replacement;
 use super::resync_snapshots::RESYNC_PREFIX;
 use super::{
-    CatalogError, Edit, GrantChange, NewCopy, NodeOffers, Operation, OperationKind, Progress, SAFETY_LEVEL, Source,
-    Stage, Volume, check_site_is_allowed, copy_set, is_filled, is_in_sync, is_leaving, is_online,
+    CatalogError, Edit, GrantChange, NewCopy, NodeOffers, Operation, OperationKind, Progress, SAFETY_LEVEL,
+    SnapshotState, Source, Stage, Volume, check_site_is_allowed, copy_set, is_filled, is_in_sync, is_leaving,
+    is_online,
 };
 use crate::state::ClusterState;
 use shimai_model::copies::CopySet;
@@ -35,7 +36,7 @@ pub fn plan_add_copy(
     request: &NewCopy,
     offers: &NodeOffers,
 ) -> Result<u64, CatalogError> {
-    let (state, volume, node) = (edit.state, idle_volume(edit, name)?, request.node.as_str());
+    let (state, volume, node) = (edit.state, volume_for_new_host(edit, name, request)?, request.node.as_str());
     check_node(state, node)?;
     if volume.host(node).is_some() {
         return Err(CatalogError::of(ErrorKind::Exists, format!("{node} is a host of {name} already")).next(show(name)));
@@ -89,6 +90,17 @@ pub fn plan_add_copy(
     // A diskless host has no step to report.
     advance(edit);
     Ok(id)
+}
+
+/// A copy of the record of a volume that can get the host now.
+pub(super) fn volume_for_new_host(edit: &Edit<'_>, name: &str, request: &NewCopy) -> Result<Volume, CatalogError> {
+    let volume = edit.catalog.volume(name)?;
+    // Copying a snapshot can take hours, and a failover to a node without a copy must not wait for that.
+    let are_captured = volume.snapshots.values().all(|snapshot| snapshot.state == SnapshotState::Taken);
+    match request.is_diskless && volume.is_multi_copy && volume.operation.is_none() && are_captured {
+        true => Ok(volume.clone()),
+        false => idle_volume(edit, name),
+    }
 }
 
 /// A two-copy volume with one good copy stays a two-copy volume: the other copy moves, and no redundancy is lost by that.

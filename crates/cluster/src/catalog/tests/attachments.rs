@@ -202,3 +202,14 @@ fn stored_attachment_and_contents_check_are_read_and_written_unchanged() {
         assert_eq!(written[&key], value);
     }
 }
+
+#[test]
+fn node_without_a_copy_attaches_while_a_snapshot_is_being_copied() {
+    let mut cluster = Cluster::served_by_a(3);
+    let id = cluster.edit(|edit, _| request_snapshot(edit, "data", "slow", false)).unwrap();
+    let (_, epoch) = cluster.edit(|edit, _| begin_snapshot(edit, "data", id, "a")).unwrap();
+    assert!(cluster.attach("d", None).unwrap_err().is_transient);
+    cluster.commit_edit(|edit| record_capture(edit, "data", id, "a", &Ok(Capture { epoch, ..Capture::default() })));
+    cluster.attach("d", None).unwrap();
+    assert!(cluster.volume("data").diskless_hosts.contains_key("d"));
+}
