@@ -33,6 +33,7 @@ mod disaster_database;
 mod disasters;
 mod doc_cluster;
 mod drills;
+mod driver_api;
 mod ecosystem;
 mod exports;
 mod failed_disks;

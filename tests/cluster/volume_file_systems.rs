@@ -55,6 +55,10 @@ impl Machines {
         (0..self.machines.len()).for_each(|side| self.wait(side, &format!("shimai status | grep 'Online: . {names}'")));
     }
 
+    pub(crate) fn run_dir(&self, side: usize) -> PathBuf {
+        self.dir.path().join(ALL_NAMES[side]).join("run")
+    }
+
     pub(crate) fn try_sh(&self, side: usize, script: &str) -> Result<String, String> {
         let result = self.machines[side].run(&format!("set -e\n{script}"), &[]);
         let output = String::from_utf8_lossy(&result.stdout).into_owned();

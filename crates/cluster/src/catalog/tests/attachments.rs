@@ -99,6 +99,7 @@ fn operation_that_would_take_the_role_is_refused() {
     let replacement = NewCopy { node: "d".into(), replaces: Some("a".into()), ..NewCopy::default() };
     for result in [
         cluster.edit(|edit, _| plan_delete(edit, "data", false).map(drop)),
+        cluster.edit(|edit, _| plan_delete_data(edit, "data").map(drop)),
         cluster.edit(|edit, offers| plan_rollback(edit, "data", "old", offers).map(drop)),
         cluster.edit(|edit, offers| plan_add_copy(edit, "data", &replacement, offers).map(drop)),
         cluster.edit(|edit, _| plan_remove_copy(edit, "data", "a")),
@@ -212,4 +213,35 @@ fn node_without_a_copy_attaches_while_a_snapshot_is_being_copied() {
     cluster.commit_edit(|edit| record_capture(edit, "data", id, "a", &Ok(Capture { epoch, ..Capture::default() })));
     cluster.attach("d", None).unwrap();
     assert!(cluster.volume("data").diskless_hosts.contains_key("d"));
+}
+
+#[test]
+fn failed_device_stays_recorded_until_its_node_detaches_or_has_a_new_one() {
+    let mut cluster = Cluster::attached_on_a(3);
+    let id = attachment(&cluster.state, "data").unwrap().id;
+    cluster.commit_edit(|edit| end_attachment(edit, "data", id, Some("it has failed")));
+    for (only, left) in
+        [((None, None), 1), ((Some("b"), None), 1), ((Some("a"), Some("web")), 1), ((Some("a"), None), 0)]
+    {
+        let mut cluster = cluster.clone();
+        cluster.edit(|edit, _| plan_detach(edit, "data", only, false)).unwrap();
+        assert_eq!(cluster.volume("data").lost_attachments.len(), left, "{only:?}");
+    }
+    let (next, epoch) = (cluster.attach("a", None).unwrap(), attachable_epoch(&cluster.state, "data").unwrap());
+    assert_eq!(cluster.volume("data").lost_attachments["a"].attachment.id, id);
+    cluster.commit_edit(|edit| record_device(edit, "data", next, epoch, "/dev/shimai/data"));
+    assert!(cluster.volume("data").lost_attachments.is_empty());
+}
+
+#[test]
+fn snapshot_for_a_clone_is_deleted_when_its_daemon_is_gone() {
+    for end in [Cluster::lose, Cluster::start] {
+        let mut cluster = Cluster::served_by_a(3);
+        cluster.edit(|edit, _| request_clone_snapshot(edit, "data", "twin", "d")).unwrap();
+        cluster.commit_edit(delete_spent_clone_snapshots);
+        assert!(cluster.edit(|edit, _| request_clone_snapshot(edit, "data", "twin", "a")).unwrap_err().is_transient);
+        end(&mut cluster, "d");
+        cluster.commit_edit(delete_spent_clone_snapshots);
+        assert_eq!((cluster.volume("data").snapshots.len(), cluster.state.catalog().tombstones.len()), (0, 3));
+    }
 }

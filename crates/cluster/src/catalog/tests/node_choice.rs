@@ -52,3 +52,16 @@ fn larger_clone_on_other_nodes_protects_its_snapshot_and_grows_its_file_system()
     assert!(cluster.in_sync("copy") == ["c", "d"] && cluster.grant("copy", "c"));
     assert_eq!(due_steps(&cluster.state, "c", "copy"), [Step::GrowFileSystem { size: 16 * MIB }]);
 }
+
+#[test]
+fn preferred_node_gets_a_copy_only_if_it_can_take_one() {
+    for (preferred, expected) in [("c", ["a", "c"]), ("full", ["a", "b"]), ("lost", ["a", "b"]), ("none", ["a", "b"])] {
+        let mut cluster = Cluster::of(&["a", "b", "c", "full", "lost"]).at_safety_level();
+        cluster.offers.get_mut("full").unwrap().usage.free = 0;
+        cluster.lose("lost");
+        let request = NewVolume { preferred_node: Some(preferred.into()), ..request("data") };
+        cluster.plan(&request, Origin::Blank { size: MIB }).unwrap();
+        cluster.settle("data");
+        assert_eq!(Vec::from_iter(cluster.volume("data").copies.keys()), expected);
+    }
+}
