@@ -14,6 +14,7 @@ mod daemon;
 mod driver;
 mod exclusion;
 pub mod grpc;
+pub mod kubernetes;
 pub mod names;
 mod node;
 pub mod proto;

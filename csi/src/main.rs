@@ -3,18 +3,30 @@
 use std::error::Error;
 use std::process::ExitCode;
 
-use clap::Parser;
-use shimai_csi::{Driver, DriverOptions, grpc};
+use clap::{Parser, Subcommand};
+use shimai_csi::{Driver, DriverOptions, grpc, kubernetes};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Serves shimai's volumes to Kubernetes, Nomad and other clients of the Container Storage Interface
 #[derive(Parser)]
-#[command(version)]
+#[command(version, subcommand_negates_reqs = true)]
 struct Arguments {
     #[command(flatten)]
-    driver: DriverOptions,
+    driver: Option<DriverOptions>,
     #[command(flatten)]
-    sockets: grpc::Sockets,
+    sockets: Option<grpc::Sockets>,
+    #[command(flatten)]
+    kubernetes: kubernetes::Options,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Exit with 0 if this node is an online member of a cluster
+    Ready(DriverOptions),
+    /// Wait until the Helm chart's pre-upgrade pods have pulled the image on all nodes
+    WaitForImage,
 }
 
 fn main() -> ExitCode {
@@ -38,10 +50,17 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
 }
 
 async fn serve(arguments: Arguments) -> Result<(), Box<dyn Error>> {
+    let (driver, sockets) = match (arguments.command, arguments.driver.zip(arguments.sockets)) {
+        (Some(Command::Ready(options)), _) => return Ok(kubernetes::check_ready(&Driver::new(options)).await?),
+        (Some(Command::WaitForImage), _) => return Ok(kubernetes::wait_for_image().await?),
+        (None, Some((options, sockets))) => (Driver::new(options), sockets),
+        (None, None) => unreachable!("clap requires an option of each group"),
+    };
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let driver = Driver::new(arguments.driver);
+
     tokio::select! {
-        result = grpc::serve(&arguments.sockets, driver) => result?,
+        result = grpc::serve(&sockets, driver.clone()) => result?,
+        result = kubernetes::run(arguments.kubernetes, driver) => result?,
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }

@@ -1,0 +1,86 @@
+//! Why a job has failed. The message becomes an event on the job's object.
+
+use shimai_api::ApiError;
+use tonic::{Code, Status};
+
+/// Why a controller cannot continue with an object.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each variant's message describes it")]
+pub enum Error {
+    #[error("cannot read the pod's service account: {0}")]
+    ServiceAccount(#[from] kube::config::InClusterError),
+    #[error("a request to the API server has failed: {0}")]
+    Kubernetes(Box<kube::Error>),
+    #[error("cannot decode an object: {0}")]
+    Decode(#[from] serde_json::Error),
+    #[error("{}", with_next_command(.0))]
+    Daemon(#[from] ApiError),
+    #[error("{}", .0.message())]
+    Driver(#[from] Status),
+    #[error("shimaid has sent a reply of the wrong type; run the same release of shimaid and shimai-csi")]
+    UnexpectedReply,
+    #[error("this node has not joined the shimai cluster yet; the events of its Node give the reason")]
+    NotMember,
+    #[error("this node is not online in the shimai cluster; run `shimai status` in the daemon's pod")]
+    Offline,
+    #[error("the shimai cluster is not created until the driver and the daemon run on {0}, which may have its data")]
+    Unreported(String),
+    #[error(
+        "no shimai leader has sent this node a join token; start the members, or, if all of them have lost their state, delete \
+         the ConfigMap shimai-cluster to create a new cluster"
+    )]
+    NoToken,
+    #[error(
+        "this node belongs to another shimai cluster than the ConfigMap shimai-cluster names; run `shimai cluster destroy` on \
+         this node, or delete the ConfigMap if its cluster is gone"
+    )]
+    OtherCluster,
+    #[error(
+        "{node} has lost its cluster state, and had the only current copy of {volume}; restore its state directory, or join it \
+         with `shimai cluster token {node}` and `shimai cluster join`"
+    )]
+    LostOnlyCopy { node: String, volume: String },
+    #[error("the Node {0} has no valid IP address; set one in its annotation csi.shimai/address")]
+    NoAddress(String),
+    #[error("the {0} {1} does not exist")]
+    Missing(&'static str, String),
+    #[error("the {0} {1} is not ready")]
+    NotReady(&'static str, String),
+    #[error("the {0} {1} does not belong to shimai; name one that does")]
+    OtherDriver(&'static str, String),
+    #[error("the source has the volume mode {0}; create the claim with that mode")]
+    VolumeMode(String),
+    #[error("shimai does not support {0}; create the claim without it")]
+    Unsupported(&'static str),
+    #[error("the size {0:?} is out of range; use one such as 10Gi")]
+    Size(String),
+    #[error("the volume is not deleted, because the {0} {1} refers to it")]
+    Referenced(&'static str, String),
+}
+
+impl Error {
+    /// Whether another writer has changed the object first. A retry solves that, so it gets no event.
+    pub(super) fn is_conflict(&self) -> bool {
+        matches!(self, Self::Kubernetes(error) if http_status(error) == Some(409))
+    }
+
+    /// Whether the daemon may still complete the request.
+    pub(super) fn is_unfinished(&self) -> bool {
+        matches!(self, Self::Driver(status) if matches!(status.code(), Code::Aborted | Code::DeadlineExceeded | Code::Unavailable))
+    }
+}
+
+impl From<kube::Error> for Error {
+    fn from(error: kube::Error) -> Self {
+        Self::Kubernetes(Box::new(error))
+    }
+}
+
+pub(super) fn http_status(error: &kube::Error) -> Option<u16> {
+    if let kube::Error::Api(status) = error { Some(status.code) } else { None }
+}
+
+fn with_next_command(error: &ApiError) -> String {
+    error.next.as_ref().map_or_else(|| error.to_string(), |next| format!("{error}; next: shimai {next}"))
+}

@@ -1,0 +1,219 @@
+//! The leader's part of the membership: join tokens, zones, pools, voters, and the members whose Nodes were deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod, Secret};
+use kube::{Resource, ResourceExt};
+use serde_json::json;
+use shimai_api::action::{CreatePool, EvacuateNode};
+use shimai_api::membership::{RemoveNode, SetAttributes};
+use shimai_api::view::{ClusterView, MemberView, StorageView};
+use shimai_api::{Action, ChangeOptions, Membership, Reply, Request, build};
+use tokio::time::Instant;
+
+use super::Error;
+use super::bootstrap::{NO_CLUSTER, REPORT, TOKENS};
+use super::cache::Objects;
+use super::context::Context;
+use super::jobs::Job;
+use super::leader::Caches;
+use super::objects::{annotation, is_component, merge, node_of};
+
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+/// The node attribute of a member that has had a Node. No other member is removed for the lack of one.
+const HAS_NODE: &str = "kubernetes";
+const SETTINGS_INTERVAL: Duration = Duration::from_secs(1800);
+
+pub(super) fn member<'a>(cluster: &'a ClusterView, name: &str) -> Option<&'a MemberView> {
+    cluster.members.iter().find(|member| member.name == name)
+}
+
+pub(super) fn is_online(cluster: &ClusterView, name: &str) -> bool {
+    cluster.has_quorum && member(cluster, name).is_some_and(|member| member.is_online)
+}
+
+/// The nodes whose drivers wait for a token.
+fn joining<'a>(cluster: &ClusterView, pods: &'a Objects<Pod>) -> BTreeSet<&'a str> {
+    let waiting =
+        pods.values().filter(|pod| is_component(pod, "driver") && annotation(*pod, REPORT) == Some(NO_CLUSTER));
+    waiting.filter_map(node_of).filter(|node| !is_online(cluster, node)).collect()
+}
+
+/// Refuses to replace a member that the others cannot refill. Its state directory may only be unmounted.
+fn check_replaceable(storage: &StorageView, node: &str) -> Result<(), Error> {
+    let only_there = storage
+        .volumes
+        .iter()
+        .find(|volume| volume.copies.iter().filter(|copy| copy.is_in_sync).map(|copy| copy.node.as_str()).eq([node]));
+    only_there.map_or(Ok(()), |volume| Err(Error::LostOnlyCopy { node: node.into(), volume: volume.name.clone() }))
+}
+
+pub(super) fn token_jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
+    let (pods, nodes, secrets) = (caches.pods.get()?, caches.nodes.get()?, caches.tokens.get()?);
+    let issued = secrets.values().next()?.data.iter().flatten().map(|(node, _)| node.as_str()).collect();
+    let joining = joining(&*caches.cluster.get()?, &pods);
+    let job = |name: &&str| {
+        let object = nodes.get(*name).map_or_else(|| caches.record.clone(), |node| node.object_ref(&()));
+        Job::new(object, "JoinFailed", set_token(Arc::clone(context), (*name).into(), joining.contains(name)))
+            .about(name)
+    };
+    Some(joining.symmetric_difference(&issued).map(job).collect())
+}
+
+async fn set_token(context: Arc<Context>, node: String, is_wanted: bool) -> Result<(), Error> {
+    let daemon = context.driver.daemon();
+    let fields = if is_wanted {
+        check_replaceable(&daemon.storage().await?, &node)?;
+        let Reply::JoinToken(token) = daemon.call(Request::JoinToken(node.clone())).await? else {
+            return Err(Error::UnexpectedReply);
+        };
+        json!({ "stringData": { node: token } })
+    } else {
+        json!({ "data": { node: null } })
+    };
+    merge(&context.within::<Secret>(None), TOKENS, fields).await.map(drop)
+}
+
+/// The attributes that a member lacks. A zone that was set by hand stays unless the Node has one.
+fn missing_attributes(member: &MemberView, node: &Node) -> BTreeMap<String, String> {
+    let zone =
+        node.labels().get(ZONE_LABEL).filter(|zone| !zone.is_empty()).map(|zone| ("zone".to_owned(), zone.clone()));
+    let wanted = zone.into_iter().chain([(HAS_NODE.into(), "true".into())]);
+    wanted.filter(|(name, value)| member.attributes.get(name) != Some(value)).collect()
+}
+
+/// Since when this leader has seen each member offline and without its Node.
+#[derive(Default)]
+pub(super) struct Absences(BTreeMap<String, Instant>);
+
+impl Absences {
+    /// Returns the members that have been absent for `delay`.
+    fn update(&mut self, now: Instant, cluster: &ClusterView, nodes: &Objects<Node>, delay: Duration) -> Vec<String> {
+        let absent = cluster.members.iter().filter(|member| {
+            !member.is_online && member.attributes.contains_key(HAS_NODE) && !nodes.contains_key(&member.name)
+        });
+        self.0 = absent.map(|member| (member.name.clone(), *self.0.get(&member.name).unwrap_or(&now))).collect();
+        self.0.iter().filter(|(_, since)| now - **since >= delay).map(|(name, _)| name.clone()).collect()
+    }
+}
+
+/// A pool on those of its nodes that are online, or `None`. Creating it again extends it to more nodes.
+fn pool_on_members(pool: &CreatePool, cluster: &ClusterView) -> Option<CreatePool> {
+    let mut present = pool.clone();
+    let online = cluster.members.iter().filter(|it| it.is_online && !it.is_arbiter).map(|it| it.name.clone());
+    present.nodes = online.filter(|node| pool.nodes.is_empty() || pool.nodes.contains(node)).collect();
+    (!present.nodes.is_empty()).then_some(present)
+}
+
+pub(super) fn jobs(context: &Arc<Context>, caches: &Caches, absences: &mut Absences) -> Option<Vec<Job>> {
+    let (cluster, nodes, record) = (caches.cluster.get()?, caches.nodes.get()?, &caches.record);
+    let drivers = caches.pods.get()?.values().filter(|pod| is_component(pod, "driver")).count();
+    let size = drivers.max(cluster.members.len());
+    let online: Vec<_> = cluster.members.iter().filter(|member| member.is_online).map(|member| &member.name).collect();
+    let voters = Job::new(record.clone(), "VotersFailed", set_voters(Arc::clone(context), record.clone(), size));
+    let mut jobs = vec![voters.depends_on(size).every(SETTINGS_INTERVAL)];
+    for pool in context.options.pools.iter().filter_map(|pool| pool_on_members(pool, &cluster)) {
+        let (context, name) = (Arc::clone(context), pool.name.clone());
+        let work = async move { context.change(Action::CreatePool(pool), ChangeOptions::default()).await };
+        jobs.push(
+            Job::new(record.clone(), "PoolFailed", work).about(&name).depends_on(&online).every(SETTINGS_INTERVAL),
+        );
+    }
+    for member in cluster.members.iter().filter(|member| member.is_online && !member.is_arbiter) {
+        let Some(node) = nodes.get(&member.name) else { continue };
+        let (context, attributes) = (Arc::clone(context), missing_attributes(member, node));
+        if !attributes.is_empty() {
+            let change = Membership::SetAttributes(build!(SetAttributes { node: member.name.clone(), attributes }));
+            jobs.push(Job::new(
+                node.object_ref(&()),
+                "ZoneFailed",
+                async move { context.change_members(change).await },
+            ));
+        }
+    }
+    let delay = context.options.remove_deleted_nodes_after.map_or(Duration::MAX, Duration::from_secs);
+    for name in absences.update(Instant::now(), &cluster, &nodes, delay) {
+        let work = remove(Arc::clone(context), record.clone(), name.clone());
+        jobs.push(Job::new(record.clone(), "MemberRemovalFailed", work).about(&name).depends_on(&online));
+    }
+    Some(jobs)
+}
+
+async fn set_voters(context: Arc<Context>, record: ObjectReference, size: usize) -> Result<(), Error> {
+    if size < 3 {
+        let message = "shimai has fewer than three members, so the loss of any node stops all volumes; add nodes, or join an \
+                       arbiter to two nodes with `shimai cluster join --arbiter`";
+        context.warn(&record, "TooFewNodes", message).await;
+    }
+    match context.options.voters {
+        None => Ok(()),
+        voters => context.change_members(Membership::SetVoters(voters)).await,
+    }
+}
+
+/// Moves the copies of an absent member to other nodes, and removes it. Nothing is forced, so the last copy of data stays.
+async fn remove(context: Arc<Context>, record: ObjectReference, node: String) -> Result<(), Error> {
+    let cluster = context.driver.daemon().cluster().await?;
+    let Some(member) = member(&cluster, &node).filter(|member| !member.is_online) else { return Ok(()) };
+    if context.all::<Node>().get_opt(&node).await?.is_some() {
+        return Ok(());
+    }
+    if !member.volumes.is_empty() {
+        return context.change(Action::EvacuateNode(build!(EvacuateNode { node })), ChangeOptions::default()).await;
+    }
+    let message = format!(
+        "{node} has left the cluster, because its Node was deleted; to use the machine again, run `shimai cluster destroy` on it"
+    );
+    context.change_members(Membership::Remove(build!(RemoveNode { node }))).await?;
+    context.inform(&record, "MemberRemoved", &message).await;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::*;
+    use super::*;
+
+    #[test]
+    fn token_replaces_neither_an_online_member_nor_the_only_current_copy() {
+        let waiting = |node| annotated(chart_pod("driver", node), REPORT, NO_CLUSTER);
+        let pods = objects([waiting("a"), waiting("c"), waiting("d"), chart_pod("driver", "e")]);
+        assert_eq!(joining(&cluster("abC"), &pods), ["c", "d"].into());
+        assert!(check_replaceable(&storage("abc", 2), "c").is_ok());
+        assert!(matches!(check_replaceable(&storage("Bc", 1), "c"), Err(Error::LostOnlyCopy { .. })));
+    }
+
+    #[test]
+    fn member_is_removed_only_after_it_was_offline_and_without_its_node_for_the_delay() {
+        let (mut cluster, nodes) = (cluster("aBCD"), objects([node("b")]));
+        for member in &mut cluster.members[..3] {
+            member.attributes = missing_attributes(member, &node("x"));
+        }
+        let (mut absences, now, delay) = (Absences::default(), Instant::now(), Duration::from_secs(60));
+        assert!(absences.update(now, &cluster, &nodes, delay).is_empty());
+        assert_eq!(absences.update(now + delay, &cluster, &nodes, delay), ["c"]);
+        absences.update(now + delay, &cluster, &objects([node("b"), node("c")]), delay);
+        assert!(absences.update(now + 2 * delay, &cluster, &nodes, delay).is_empty());
+    }
+
+    #[test]
+    fn zone_label_wins_over_the_attribute() {
+        let member = with(MemberView::default(), "/attributes", json!({ HAS_NODE: "true", "zone": "old" }));
+        assert!(missing_attributes(&member, &node("a")).is_empty());
+        let labelled = with(node("a"), "/metadata/labels", json!({ ZONE_LABEL: "new" }));
+        assert_eq!(json!(missing_attributes(&member, &labelled)), json!({ "zone": "new" }));
+    }
+
+    #[test]
+    fn pool_of_absent_nodes_is_not_created_on_all_nodes() {
+        let nodes = |names| {
+            json!(pool_on_members(&with(CreatePool::default(), "/nodes", names), &cluster("abC")).map(|it| it.nodes))
+        };
+        assert_eq!(
+            [json!([]), json!(["b", "c"]), json!(["c"])].map(nodes),
+            [json!(["a", "b"]), json!(["b"]), json!(null)]
+        );
+    }
+}

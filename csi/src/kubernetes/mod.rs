@@ -1,0 +1,98 @@
+//! The Kubernetes controllers, which take the place of the CSI sidecars and of an operator.
+//!
+//! Every driver runs `bootstrap` and `failed_pods` for its own node. The driver beside the Raft leader runs the others. A
+//! controller derives its jobs from the current objects, so that another driver can continue after any step.
+//!
+//! `docs/dev/kubernetes.md` has the rules and their reasons.
+
+mod bootstrap;
+mod cache;
+mod context;
+mod drain;
+mod error;
+mod failed_pods;
+mod jobs;
+mod leader;
+mod members;
+mod node_loss;
+mod objects;
+mod origin;
+mod probes;
+mod provision;
+mod reclaim;
+mod resize;
+mod snapshots;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use kube::runtime::watcher;
+use shimai_api::action::CreatePool;
+use shimai_api::view::ClusterView;
+
+use self::cache::{Cache, Objects};
+use self::context::Context;
+pub use self::error::Error;
+pub use self::probes::{check_ready, wait_for_image};
+use crate::Driver;
+
+/// The settings of the controllers. The Helm chart gives them.
+#[derive(Clone, Debug, clap::Args)]
+#[group(id = "kubernetes")]
+#[command(next_help_heading = "Kubernetes")]
+#[non_exhaustive]
+pub struct Options {
+    /// Run the Kubernetes controllers, with the service account of this pod
+    #[arg(long = "kubernetes-pod", value_name = "NAME")]
+    pub pod: Option<String>,
+    /// Do not move the pods of a lost node
+    #[arg(long)]
+    pub ignore_node_loss: bool,
+    /// Do not change the addresses of members to those of their Nodes
+    #[arg(long)]
+    pub keep_addresses: bool,
+    /// Remove an offline member when its Node has been absent for this long; by default, never
+    #[arg(long, value_name = "SECONDS")]
+    pub remove_deleted_nodes_after: Option<u64>,
+    /// Limit the number of voters to 3 or 5
+    #[arg(long, value_name = "N")]
+    pub voters: Option<usize>,
+    /// Create a pool, given as in the management API; can be repeated
+    #[arg(long = "pool", value_name = "JSON", value_parser = |text: &str| serde_json::from_str::<CreatePool>(text))]
+    pub pools: Vec<CreatePool>,
+}
+
+/// Runs the controllers for ever, if `options` names a pod. They wait while the API server or the daemon is down.
+///
+/// # Errors
+/// The process has no service account.
+pub async fn run(options: Options, driver: Driver) -> Result<(), Error> {
+    let Some(pod) = options.pod.clone() else { return std::future::pending().await };
+    let context = Arc::new(Context::new(options, pod, driver)?);
+    let local = Local {
+        cluster: cache::cluster(&context),
+        record: cache::named(&context, bootstrap::RECORD),
+        node: cache::objects(
+            &context,
+            kube::Api::all(context.watch_client.clone()),
+            watcher::Config::default().fields(&format!("metadata.name={}", context.driver.node())),
+        ),
+    };
+    tokio::join!(
+        jobs::run(&context, || bootstrap::jobs(&context, &local)),
+        jobs::run(&context, || failed_pods::jobs(&context, &local)),
+        leader::run(&context, &local),
+    );
+    Ok(())
+}
+
+/// What every driver watches.
+struct Local {
+    cluster: Cache<ClusterView>,
+    /// The ConfigMap that names the cluster.
+    record: Cache<Objects<ConfigMap>>,
+    /// The driver's own Node.
+    node: Cache<Objects<Node>>,
+}

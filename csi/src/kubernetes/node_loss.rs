@@ -1,0 +1,237 @@
+//! Moves the pods of a lost member: taints its Node, and deletes the pods without waiting for their kubelet.
+//!
+//! Invariant: a pod is deleted only when each of its volumes has a Primary on another node, so that it can no longer write to
+//! them. Its processes may still run. The node's own driver removes the taint (`failed_pods`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint, Volume};
+use kube::{Resource, ResourceExt};
+use serde_json::json;
+use shimai_api::view::{MemberView, StorageView};
+
+use super::Error;
+use super::cache::Objects;
+use super::context::Context;
+use super::jobs::Job;
+use super::leader::Caches;
+use super::members::member;
+use super::objects::{annotation, controller_kind, delete, handle, has_ended, node_of, pod_phase, update, volume_name};
+
+const TAINT: &str = "csi.shimai/lost";
+/// With the value `ignore` on a pod or on one of its claims, the pod stays on a lost node.
+const OPT_OUT: &str = "csi.shimai/node-loss";
+/// How often the pods of a lost node are listed. The scheduler can put new ones there until it sees a taint.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// The pod has no shimai volume, has ended, or has a volume that no other node serves.
+    Ignore,
+    Keep(Obstacle),
+    Move,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Obstacle {
+    #[error("it or one of its claims has the annotation {OPT_OUT}")]
+    OptOut,
+    #[error("no controller would create it on another node")]
+    NoController,
+    #[error("it could still write to the volume {0}, which does not belong to shimai")]
+    OtherVolume(String),
+}
+
+/// Leads from a pod to the state of its volumes.
+#[derive(Clone)]
+struct Bindings {
+    claims: Arc<Objects<PersistentVolumeClaim>>,
+    volumes: Arc<Objects<PersistentVolume>>,
+    storage: Arc<StorageView>,
+}
+
+impl Bindings {
+    /// The claim and the name of a shimai volume.
+    fn resolve(&self, pod: &Pod, volume: &Volume) -> Option<(&PersistentVolumeClaim, &str)> {
+        let ephemeral = volume.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name_any(), volume.name));
+        let name = volume.persistent_volume_claim.as_ref().map(|it| &it.claim_name).or(ephemeral.as_ref())?;
+        let claim = self.claims.get(&format!("{}/{name}", pod.namespace()?))?;
+        Some((claim, handle(self.volumes.get(volume_name(claim)?)?)?))
+    }
+
+    fn is_served_elsewhere(&self, name: &str, node: &str) -> bool {
+        let volume = self.storage.volumes.iter().find(|volume| volume.name == name);
+        volume.and_then(|volume| volume.primary.as_ref()).is_some_and(|primary| primary != node)
+    }
+
+    fn judge(&self, pod: &Pod) -> Verdict {
+        let Some((spec, node)) = pod.spec.as_ref().zip(node_of(pod)) else { return Verdict::Ignore };
+        let volumes = || spec.volumes.iter().flatten();
+        let ours: Vec<_> = volumes().filter_map(|volume| self.resolve(pod, volume)).collect();
+        let is_gone = has_ended(pod) || pod.metadata.deletion_grace_period_seconds == Some(0);
+        if is_gone || ours.is_empty() || !ours.iter().all(|(_, name)| self.is_served_elsewhere(name, node)) {
+            return Verdict::Ignore;
+        }
+        let mut choices = ours.iter().map(|(claim, _)| annotation(*claim, OPT_OUT)).chain([annotation(pod, OPT_OUT)]);
+        if choices.any(|choice| choice == Some("ignore")) {
+            return Verdict::Keep(Obstacle::OptOut);
+        }
+        if matches!(controller_kind(pod), None | Some("DaemonSet" | "Node")) || would_return(pod, spec) {
+            return Verdict::Keep(Obstacle::NoController);
+        }
+        let other =
+            volumes().find(|volume| self.resolve(pod, volume).is_none() && is_shared_and_writable(spec, volume));
+        other.map_or(Verdict::Move, |volume| Verdict::Keep(Obstacle::OtherVolume(volume.name.clone())))
+    }
+}
+
+/// Whether the pod has not started, and the taint does not keep it away. Deleting such pods would never end.
+fn would_return(pod: &Pod, spec: &PodSpec) -> bool {
+    let tolerates = spec.tolerations.iter().flatten().any(|it| {
+        matches!(it.key.as_deref(), None | Some("" | TAINT))
+            && matches!(it.effect.as_deref(), None | Some("" | "NoSchedule"))
+    });
+    // The scheduler adds the first condition. A pod whose template names the node has none.
+    let was_scheduled = pod.status.as_ref().is_some_and(|status| status.conditions.is_some());
+    pod_phase(pod) == "Pending" && (tolerates || !was_scheduled)
+}
+
+/// Whether the pod's replacement could see what the pod writes to the volume. A host path can be a network file system.
+fn is_shared_and_writable(spec: &PodSpec, volume: &Volume) -> bool {
+    let Volume { config_map, secret, projected, downward_api, empty_dir, image, ephemeral, .. } = volume;
+    let is_generated = config_map.is_some() || secret.is_some() || projected.is_some() || downward_api.is_some();
+    let is_private = empty_dir.is_some() || image.is_some() || ephemeral.is_some();
+    let is_read_only = volume.persistent_volume_claim.as_ref().is_some_and(|it| it.read_only == Some(true))
+        || volume.csi.as_ref().is_some_and(|it| it.read_only == Some(true));
+    let is_written = spec.containers.iter().chain(spec.init_containers.iter().flatten()).any(|container| {
+        container.volume_mounts.iter().flatten().any(|it| it.name == volume.name && it.read_only != Some(true))
+            || container.volume_devices.iter().flatten().any(|it| it.name == volume.name)
+    });
+    is_written && !(is_generated || is_private || is_read_only)
+}
+
+fn is_lost(member: &MemberView) -> bool {
+    !member.is_online && !member.is_being_replaced
+}
+
+pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
+    let (cluster, nodes) = (caches.cluster.get()?, caches.nodes.get()?);
+    let bindings =
+        Bindings { claims: caches.claims.get()?, volumes: caches.volumes.get()?, storage: caches.storage.get()? };
+    let lost = cluster.members.iter().filter(|member| is_lost(member) && !context.options.ignore_node_loss);
+    let job = |node: &Node| {
+        let work = move_pods(Arc::clone(context), node.name_any(), bindings.clone());
+        Job::new(node.object_ref(&()), "PodMoveFailed", work).depends_on(bindings.storage.version).every(POLL_INTERVAL)
+    };
+    Some(lost.filter_map(|member| nodes.get(&member.name)).map(job).collect())
+}
+
+async fn move_pods(context: Arc<Context>, node: String, bindings: Bindings) -> Result<(), Error> {
+    let pods = context.pods_on(&node).await?;
+    let movable: Vec<_> = pods.iter().filter(|pod| bindings.judge(pod) == Verdict::Move).collect();
+    if !movable.is_empty() {
+        // The caches of a daemon that hangs stay as they were.
+        if !member(&context.driver.daemon().cluster().await?, &node).is_some_and(is_lost) {
+            return Ok(());
+        }
+        set_taint(&context, &node, true).await?;
+        let deletions: Vec<_> = movable.into_iter().map(|pod| move_pod(&context, &node, pod)).collect();
+        join_all(deletions).await.into_iter().collect::<Result<(), _>>()?;
+    }
+    for pod in &pods {
+        if let Verdict::Keep(obstacle) = bindings.judge(pod) {
+            let message = format!(
+                "{node} is lost, but the pod stays, because {obstacle}; when the node is off, run `kubectl delete pod --force`"
+            );
+            context.warn(&pod.object_ref(&()), "NodeLost", &message).await;
+        }
+    }
+    Ok(())
+}
+
+async fn move_pod(context: &Context, node: &str, pod: &Pod) -> Result<(), Error> {
+    delete(&context.within(pod.metadata.namespace.as_deref()), pod, Some(0)).await?;
+    let message = format!("the pod was deleted, because {node} is lost and can no longer write to its volumes");
+    context.warn(&pod.object_ref(&()), "NodeLost", &message).await;
+    Ok(())
+}
+
+fn taints(node: &Node) -> &[Taint] {
+    node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
+}
+
+pub(super) fn is_tainted(node: &Node) -> bool {
+    taints(node).iter().any(|taint| taint.key == TAINT)
+}
+
+pub(super) async fn set_taint(context: &Context, name: &str, is_wanted: bool) -> Result<(), Error> {
+    let node = context.all().get(name).await?;
+    if is_tainted(&node) != is_wanted {
+        let ours = is_wanted.then(|| Taint { key: TAINT.into(), effect: "NoSchedule".into(), ..Taint::default() });
+        let taints: Vec<_> = taints(&node).iter().filter(|taint| taint.key != TAINT).chain(&ours).collect();
+        update(&context.all(), &node, json!({ "spec": { "taints": taints } })).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::*;
+    use super::*;
+
+    fn judge(pod: &Pod, claim: PersistentVolumeClaim, primary: Option<&str>) -> Verdict {
+        let mut storage = storage("abc", 2);
+        storage.volumes[0].primary = primary.map(str::to_owned);
+        Bindings { claims: objects([claim]).into(), volumes: objects([volume()]).into(), storage: storage.into() }
+            .judge(pod)
+    }
+
+    #[test]
+    fn pod_moves_only_when_another_node_serves_its_volume() {
+        let verdicts = [Some("a"), None, Some("b")].map(|primary| judge(&pod(), claim(), primary));
+        assert_eq!(verdicts, [Verdict::Ignore, Verdict::Ignore, Verdict::Move]);
+        assert!(!is_lost(&build!(MemberView { is_being_replaced: true })));
+    }
+
+    #[test]
+    fn pod_stays_if_it_has_opted_out_or_would_not_run_elsewhere() {
+        let pending = with(pod(), "/status", json!({ "conditions": [{ "type": "PodScheduled", "status": "True" }] }));
+        for (pod, expected) in [
+            (annotated(pod(), OPT_OUT, "ignore"), Verdict::Keep(Obstacle::OptOut)),
+            (with(pod(), "/metadata/ownerReferences", json!([])), Verdict::Keep(Obstacle::NoController)),
+            (with(pod(), "/status", json!({})), Verdict::Keep(Obstacle::NoController)),
+            (
+                with(pending.clone(), "/spec/tolerations", json!([{ "operator": "Exists" }])),
+                Verdict::Keep(Obstacle::NoController),
+            ),
+            (pending, Verdict::Move),
+            (deleted(pod()), Verdict::Move),
+            (with(pod(), "/status/phase", json!("Succeeded")), Verdict::Ignore),
+            (with(pod(), "/metadata/namespace", json!("other")), Verdict::Ignore),
+        ] {
+            assert_eq!(judge(&pod, claim(), Some("b")), expected, "{pod:?}");
+        }
+        assert_eq!(judge(&pod(), annotated(claim(), OPT_OUT, "ignore"), Some("b")), Verdict::Keep(Obstacle::OptOut));
+    }
+
+    #[test]
+    fn pod_stays_if_it_can_write_to_a_volume_of_another_driver() {
+        for (kind, is_read_only, moves) in [
+            ("nfs", false, false),
+            ("nfs", true, true),
+            ("persistentVolumeClaim", false, false),
+            ("laterKind", false, false),
+            ("emptyDir", false, true),
+        ] {
+            let mut pod = with(
+                pod(),
+                "/spec/containers",
+                json!([{ "volumeMounts": [{ "name": "x", "readOnly": is_read_only }] }]),
+            );
+            pod.spec.as_mut().unwrap().volumes.as_mut().unwrap().push(parse(json!({ "name": "x", kind: {} })));
+            assert_eq!(judge(&pod, claim(), Some("b")) == Verdict::Move, moves, "{kind}");
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The claim for which a volume was created. The catalog stores it as labels, so that the PersistentVolume can be written again
+//! without etcd.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use shimai_api::view::{VolumeState, VolumeView};
+
+use super::objects::quantity;
+use crate::names::{DRIVER, NODE_TOPOLOGY_KEY};
+
+/// The label that marks a volume as belonging to a PersistentVolume.
+pub(super) const UID_LABEL: &str = "kubernetes/uid";
+pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// Keeps a PersistentVolume until its reclaim policy has been applied.
+pub(super) const VOLUME_FINALIZER: &str = "csi.shimai/reclaim";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Origin {
+    #[serde(rename = "kubernetes/namespace")]
+    pub(super) namespace: String,
+    #[serde(rename = "kubernetes/claim")]
+    pub(super) claim: String,
+    #[serde(rename = "kubernetes/uid")]
+    pub(super) uid: String,
+    #[serde(rename = "kubernetes/class")]
+    pub(super) class: String,
+    #[serde(rename = "kubernetes/volume-mode")]
+    pub(super) volume_mode: String,
+    /// The access modes, separated by commas.
+    #[serde(rename = "kubernetes/access-modes")]
+    pub(super) access_modes: String,
+    /// Empty for the driver's default, and for a raw device.
+    #[serde(rename = "kubernetes/fs", skip_serializing_if = "String::is_empty")]
+    pub(super) fs: String,
+}
+
+impl Origin {
+    pub(super) fn of_claim(claim: &PersistentVolumeClaim) -> Self {
+        let spec = claim.spec.clone().unwrap_or_default();
+        let beta_class = claim.annotations().get("volume.beta.kubernetes.io/storage-class").cloned();
+        Self {
+            namespace: claim.namespace().unwrap_or_default(),
+            claim: claim.name_any(),
+            uid: claim.uid().unwrap_or_default(),
+            class: beta_class.or(spec.storage_class_name).unwrap_or_default(),
+            volume_mode: spec.volume_mode.unwrap_or_else(|| "Filesystem".into()),
+            access_modes: spec.access_modes.unwrap_or_default().join(","),
+            fs: String::new(),
+        }
+    }
+
+    /// `None` unless the volume is complete and was created for a claim. A clone that was made by hand has another name.
+    pub(super) fn of_volume(volume: &VolumeView) -> Option<Self> {
+        use VolumeState::{Creating, Deleting, SnapshotsOnly, Unknown};
+        let origin: Self = serde_json::from_value(json!(volume.labels)).ok()?;
+        let is_complete = !matches!(volume.state, Creating | Deleting | SnapshotsOnly | Unknown);
+        (is_complete && origin.volume_name() == volume.name).then_some(origin)
+    }
+
+    pub(super) fn labels(&self) -> BTreeMap<String, String> {
+        serde_json::from_value(json!(self)).expect("every field is a string")
+    }
+
+    /// The name of the volume, and of its PersistentVolume.
+    pub(super) fn volume_name(&self) -> String {
+        format!("pvc-{}", self.uid)
+    }
+
+    /// The PersistentVolume, reserved for the claim. Without a class, its policy is `Retain`.
+    pub(super) fn persistent_volume(&self, volume: &VolumeView, class: Option<&StorageClass>) -> Value {
+        let mut object = json!({
+            "metadata": { "name": volume.name, "annotations": { PROVISIONED_BY: DRIVER }, "finalizers": [VOLUME_FINALIZER] },
+            "spec": {
+                "capacity": { "storage": quantity(volume.size) },
+                "accessModes": self.access_modes.split(',').collect::<Vec<_>>(),
+                "volumeMode": self.volume_mode,
+                "storageClassName": self.class,
+                "persistentVolumeReclaimPolicy": class.and_then(|it| it.reclaim_policy.as_deref()).unwrap_or("Retain"),
+                "mountOptions": class.and_then(|it| it.mount_options.as_ref()),
+                "csi": { "driver": DRIVER, "volumeHandle": volume.name, "fsType": self.fs },
+                "claimRef": {
+                    "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+                    "namespace": self.namespace, "name": self.claim, "uid": self.uid,
+                },
+            },
+        });
+        // A device on another node would fail whenever the daemon with the only copy restarts.
+        if let [copy] = &volume.copies[..] {
+            let term =
+                json!({ "matchExpressions": [{ "key": NODE_TOPOLOGY_KEY, "operator": "In", "values": [copy.node] }] });
+            object["spec"]["nodeAffinity"] = json!({ "required": { "nodeSelectorTerms": [term] } });
+        }
+        object
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::*;
+    use super::*;
+
+    #[test]
+    fn labels_name_the_claim_only_on_its_own_complete_volume() {
+        let volume = storage("ab", 1).volumes.remove(0);
+        assert_eq!(Origin::of_volume(&volume), Some(Origin::of_claim(&claim())));
+        for (path, value) in
+            [("/name", "clone"), ("/state", "creating"), ("/state", "deleting"), ("/state", "snapshots-only")]
+        {
+            assert_eq!(Origin::of_volume(&with(volume.clone(), path, json!(value))), None, "{value}");
+        }
+        let mut retained = volume;
+        retained.labels.remove(UID_LABEL);
+        assert_eq!(Origin::of_volume(&retained), None);
+    }
+
+    #[test]
+    fn volume_without_a_class_is_retained_and_only_a_single_copy_has_affinity() {
+        let spec =
+            |copies| Origin::of_claim(&claim()).persistent_volume(&storage(copies, 1).volumes[0], None)["spec"].take();
+        assert_eq!(spec("ab")["persistentVolumeReclaimPolicy"], "Retain");
+        assert!(spec("ab")["nodeAffinity"].is_null());
+        assert!(spec("a")["nodeAffinity"].is_object());
+    }
+}

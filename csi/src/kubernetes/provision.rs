@@ -1,0 +1,255 @@
+//! Creates a volume and a PersistentVolume for each claim that asks for this driver.
+//!
+//! ```text
+//! add a finalizer to the claim ─▶ create the volume ─▶ create the PersistentVolume ─▶ remove the finalizer
+//! ```
+//!
+//! A claim that is deleted on the way still gets the PersistentVolume, if its volume exists. Only `reclaim` deletes volumes.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::{Resource, ResourceExt};
+use serde_json::json;
+use shimai_api::view::VolumeState;
+
+use super::cache::Objects;
+use super::context::Context;
+use super::jobs::Job;
+use super::leader::Caches;
+use super::objects::{
+    annotation, bytes, create, handle, has_finalizer, is_bound, is_deleted, read_again, remove_finalizer,
+    requested_size, update, volume_name,
+};
+use super::origin::Origin;
+use super::{Error, snapshots};
+use crate::names::{DRIVER, NODE_TOPOLOGY_KEY};
+use crate::proto::csi::volume_capability::access_mode::Mode;
+use crate::proto::csi::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
+use crate::proto::csi::volume_content_source::{SnapshotSource, Type, VolumeSource};
+use crate::proto::csi::{
+    CapacityRange, CreateVolumeRequest, Topology, TopologyRequirement, VolumeCapability, VolumeContentSource,
+};
+
+const FINALIZER: &str = "csi.shimai/provisioning";
+/// Kubernetes sets this annotation when the volume is due: with `WaitForFirstConsumer`, after the scheduler has selected a node.
+const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+const FS_PARAMETER: &str = "csi.storage.k8s.io/fstype";
+
+#[derive(Debug, PartialEq, Eq)]
+enum Source<'a> {
+    Blank,
+    Claim(&'a str),
+    Snapshot(&'a str),
+    /// A volume populator fills another claim, and then moves its volume to this one.
+    Populator,
+}
+
+fn source(claim: &PersistentVolumeClaim) -> Source<'_> {
+    // The API server copies `dataSource` to this field.
+    let Some(source) = claim.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref()) else { return Source::Blank };
+    match (source.api_group.as_deref().unwrap_or_default(), source.kind.as_str()) {
+        ("", "PersistentVolumeClaim") => Source::Claim(&source.name),
+        (snapshots::GROUP, "VolumeSnapshot") => Source::Snapshot(&source.name),
+        _ => Source::Populator,
+    }
+}
+
+fn wants_volume(claim: &PersistentVolumeClaim) -> bool {
+    let is_ours = annotation(claim, PROVISIONER) == Some(DRIVER) && source(claim) != Source::Populator;
+    is_ours && volume_name(claim).is_none() && !is_deleted(claim)
+}
+
+/// Whether this controller has yet to finish with a claim.
+pub(super) fn is_due(claim: &PersistentVolumeClaim, volumes: &Objects<PersistentVolume>) -> bool {
+    has_finalizer(claim, FINALIZER)
+        || wants_volume(claim) && !volumes.contains_key(&Origin::of_claim(claim).volume_name())
+}
+
+/// The request without its source, and the labels for it.
+fn request(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(CreateVolumeRequest, Origin), Error> {
+    check_supported(claim, class)?;
+    let (mut origin, mut parameters) = (Origin::of_claim(claim), class.parameters.clone().unwrap_or_default());
+    let fs_type = parameters.remove(FS_PARAMETER).unwrap_or_default();
+    let access_type = if origin.volume_mode == "Block" {
+        AccessType::Block(BlockVolume {})
+    } else {
+        origin.fs.clone_from(&fs_type);
+        let mount_flags = class.mount_options.clone().unwrap_or_default();
+        AccessType::Mount(MountVolume { fs_type, mount_flags, ..MountVolume::default() })
+    };
+    let capability = |mode| {
+        let mode = match mode {
+            "ReadWriteOnce" | "ReadWriteOncePod" => Mode::SingleNodeWriter,
+            "ReadOnlyMany" => Mode::MultiNodeReaderOnly,
+            _ => Mode::MultiNodeMultiWriter,
+        };
+        VolumeCapability { access_mode: Some(AccessMode { mode: mode.into() }), access_type: Some(access_type.clone()) }
+    };
+    let preferred = annotation(claim, SELECTED_NODE)
+        .map(|node| Topology { segments: [(NODE_TOPOLOGY_KEY.into(), node.into())].into() });
+    let request = CreateVolumeRequest {
+        name: origin.volume_name(),
+        capacity_range: Some(CapacityRange { required_bytes: bytes(requested_size(claim))?, limit_bytes: 0 }),
+        volume_capabilities: origin.access_modes.split(',').map(capability).collect(),
+        parameters,
+        accessibility_requirements: preferred
+            .map(|it| TopologyRequirement { requisite: Vec::new(), preferred: vec![it] }),
+        ..CreateVolumeRequest::default()
+    };
+    Ok((request, origin))
+}
+
+fn check_supported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), Error> {
+    // The claim's author can write the provisioner's annotation.
+    if class.provisioner != DRIVER {
+        return Err(Error::OtherDriver("StorageClass", class.name_any()));
+    }
+    let spec = claim.spec.clone().unwrap_or_default();
+    let source_namespace = spec.data_source_ref.and_then(|source| source.namespace);
+    let features = [
+        (spec.selector.is_some(), "a selector"),
+        (spec.volume_attributes_class_name.is_some_and(|name| !name.is_empty()), "a VolumeAttributesClass"),
+        (source_namespace.is_some() && source_namespace != claim.namespace(), "a source in another namespace"),
+        (class.allowed_topologies.as_ref().is_some_and(|it| !it.is_empty()), "a StorageClass with allowedTopologies"),
+    ];
+    features.into_iter().find(|(is_used, _)| *is_used).map_or(Ok(()), |(_, name)| Err(Error::Unsupported(name)))
+}
+
+pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> {
+    let (claims, volumes) = (caches.claims.get()?, caches.volumes.get()?);
+    let online = caches.cluster.get()?.members.iter().filter(|member| member.is_online).count();
+    let job = |claim: &PersistentVolumeClaim| {
+        Job::new(claim.object_ref(&()), "ProvisioningFailed", provision(Arc::clone(context), claim.clone()))
+            .depends_on((wants_volume(claim), online))
+    };
+    Some(claims.values().filter(|claim| is_due(claim, &volumes)).map(job).collect())
+}
+
+async fn provision(context: Arc<Context>, claim: PersistentVolumeClaim) -> Result<(), Error> {
+    let claims = context.within(claim.metadata.namespace.as_deref());
+    let Some(claim) = read_again(&claims, &claim).await? else { return Ok(()) };
+    let (origin, volumes) = (Origin::of_claim(&claim), context.all::<PersistentVolume>());
+    let name = origin.volume_name();
+    let class =
+        if origin.class.is_empty() { None } else { context.all::<StorageClass>().get_opt(&origin.class).await? };
+    let created = match &class {
+        _ if !wants_volume(&claim) => Ok(()),
+        Some(class) => create_volume(&context, &claim, class).await,
+        None => Err(Error::Missing("StorageClass", origin.class)),
+    };
+    if created.as_ref().is_err_and(Error::is_unfinished) {
+        return created;
+    }
+    // An earlier attempt can have made the volume, although its class or its source has changed since.
+    let storage = context.driver.daemon().storage().await?;
+    match storage.volumes.iter().find(|volume| volume.name == name).map(|it| (it, Origin::of_volume(it))) {
+        Some((volume, Some(origin))) => {
+            if create(&volumes, origin.persistent_volume(volume, class.as_ref())).await?.is_some() {
+                let nodes = Vec::from_iter(volume.copies.iter().map(|copy| copy.node.as_str())).join(", ");
+                context
+                    .inform(&claim.object_ref(&()), "ProvisioningSucceeded", &format!("created {name} on {nodes}"))
+                    .await;
+            }
+        }
+        Some((volume, None)) if volume.state == VolumeState::Creating => {
+            return created.and(Err(Error::NotReady("volume", name)));
+        }
+        _ if wants_volume(&claim) => return created.and(Err(Error::NotReady("volume", name))),
+        _ => {}
+    }
+    remove_finalizer(&claims, &claim, FINALIZER).await
+}
+
+async fn create_volume(context: &Context, claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), Error> {
+    let (mut request, origin) = request(claim, class)?;
+    let source = match source(claim) {
+        Source::Blank | Source::Populator => None,
+        Source::Claim(name) => {
+            Some(Type::Volume(VolumeSource { volume_id: source_volume(context, &origin, name).await? }))
+        }
+        Source::Snapshot(name) => {
+            Some(Type::Snapshot(SnapshotSource { snapshot_id: snapshots::source(context, &origin, name).await? }))
+        }
+    };
+    request.volume_content_source = source.map(|source| VolumeContentSource { r#type: Some(source) });
+    if !has_finalizer(claim, FINALIZER) {
+        let finalizers = [claim.finalizers(), &[FINALIZER.into()]].concat();
+        update(&context.within(Some(&origin.namespace)), claim, json!({ "metadata": { "finalizers": finalizers } }))
+            .await?;
+    }
+    context.driver.create_volume(request, origin.labels()).await?;
+    Ok(())
+}
+
+async fn source_volume(context: &Context, clone: &Origin, name: &str) -> Result<String, Error> {
+    let claim = context.within(Some(&clone.namespace)).get_opt(name).await?;
+    let claim = claim.ok_or_else(|| Error::Missing("claim", name.into()))?;
+    let volume = context.all().get(volume_name(&claim).ok_or_else(|| Error::NotReady("claim", name.into()))?).await?;
+    check_source(clone, &claim, &volume).map(str::to_owned)
+}
+
+fn check_source<'a>(
+    clone: &Origin,
+    claim: &PersistentVolumeClaim,
+    volume: &'a PersistentVolume,
+) -> Result<&'a str, Error> {
+    let source = Origin::of_claim(claim);
+    if !is_bound(claim, volume) || is_deleted(claim) {
+        return Err(Error::NotReady("claim", source.claim));
+    }
+    if source.volume_mode != clone.volume_mode {
+        return Err(Error::VolumeMode(source.volume_mode));
+    }
+    handle(volume).ok_or(Error::OtherDriver("claim", source.claim))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::*;
+    use super::*;
+
+    fn pending() -> PersistentVolumeClaim {
+        annotated(with(claim(), "/spec/volumeName", json!(null)), PROVISIONER, DRIVER)
+    }
+
+    #[test]
+    fn claim_is_due_from_its_annotation_until_its_finalizer_is_gone() {
+        let started = |claim| with(claim, "/metadata/finalizers", json!([FINALIZER]));
+        for (claim, expected) in [
+            (pending(), (true, true)),
+            (annotated(pending(), PROVISIONER, "other"), (false, false)),
+            (with(pending(), "/spec/dataSourceRef", json!({ "apiGroup": "other", "kind": "Image" })), (false, false)),
+            (deleted(pending()), (false, false)),
+            (deleted(started(pending())), (true, false)),
+            (started(claim()), (true, false)),
+        ] {
+            assert_eq!((is_due(&claim, &Objects::new()), wants_volume(&claim)), expected, "{claim:?}");
+        }
+        assert!(!is_due(&pending(), &objects([volume()])));
+    }
+
+    #[test]
+    fn request_has_the_class_and_only_prefers_the_selected_node() {
+        let class = with(class(), "/parameters", json!({ FS_PARAMETER: "xfs", "unknown": "1" }));
+        let (made, origin) = request(&annotated(pending(), SELECTED_NODE, "b"), &class).unwrap();
+        assert_eq!((made.name.as_str(), origin.fs.as_str()), ("pvc-c1", "xfs"));
+        assert_eq!(json!(made.parameters), json!({ "unknown": "1" }));
+        let topology = made.accessibility_requirements.unwrap();
+        assert_eq!((topology.requisite.len(), topology.preferred[0].segments[NODE_TOPOLOGY_KEY].as_str()), (0, "b"));
+        for (path, value) in [("/spec/selector", json!({})), ("/spec/dataSourceRef/namespace", json!("other"))] {
+            assert!(matches!(request(&with(pending(), path, value), &class), Err(Error::Unsupported(_))), "{path}");
+        }
+    }
+
+    #[test]
+    fn clone_needs_a_source_that_owns_its_volume_and_has_the_same_mode() {
+        let (clone, volume) = (Origin::of_claim(&pending()), volume());
+        let check = |path, value| check_source(&clone, &with(claim(), path, json!(value)), &volume);
+        assert_eq!(check("/spec/volumeMode", "Filesystem").unwrap(), "pvc-c1");
+        assert!(matches!(check("/spec/volumeMode", "Block"), Err(Error::VolumeMode(_))));
+        assert!(matches!(check("/metadata/uid", "other"), Err(Error::NotReady(..))));
+    }
+}
