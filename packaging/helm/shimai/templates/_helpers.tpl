@@ -1,0 +1,65 @@
+{{/* The objects have fixed names, because a cluster can have only one driver of this name. */}}
+
+{{/* The labels of the given component. The controllers select pods by them. */}}
+{{- define "shimai.labels" -}}
+{{ dict "app.kubernetes.io/name" "shimai" "app.kubernetes.io/component" . | toJson }}
+{{- end }}
+
+{{- define "shimai.image" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- end }}
+
+{{/* What all pods share. On the host's network, they do not depend on the network plugin. */}}
+{{- define "shimai.pod" -}}
+hostNetwork: true
+enableServiceLinks: false
+priorityClassName: system-node-critical
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+{{- range . }}
+  - name: {{ quote . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "shimai.nodes" -}}
+nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") (.Values.nodeSelector | default dict) | toJson }}
+tolerations: {{ toJson .Values.tolerations }}
+{{- end }}
+
+{{/* These variables also make `kubectl exec ... shimai status` work. */}}
+{{- define "shimai.env" -}}
+- {name: SHIMAI_NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+- {name: SHIMAI_RUN_DIR, value: {{ quote .Values.runDir }}}
+{{- end }}
+
+{{- define "shimai.unprivileged" -}}
+securityContext:
+  runAsUser: 65534
+  runAsNonRoot: true
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* A pod that only exists. */}}
+{{- define "shimai.idlePod" -}}
+{{ include "shimai.pod" . }}
+automountServiceAccountToken: false
+terminationGracePeriodSeconds: 0
+containers:
+  - name: idle
+    {{- include "shimai.image" . | nindent 4 }}
+    command: [sleep, infinity]
+    {{- include "shimai.unprivileged" . | nindent 4 }}
+{{- end }}
+
+{{/* A startup probe costs nothing once it has passed. Its threshold is too high to restart the container. */}}
+{{- define "shimai.startupProbe" -}}
+startupProbe:
+  exec: {command: [{{ . }}, ready]}
+  periodSeconds: 2
+  timeoutSeconds: 10
+  failureThreshold: 100000000
+{{- end }}

@@ -1,0 +1,72 @@
+{{- if .Values.daemon.enabled }}
+{{- if ((.Values.daemon.resources).limits).cpu }}
+{{- fail "a throttled daemon loses its leases; remove daemon.resources.limits.cpu" }}
+{{- end }}
+{{- range lookup "apps/v1" "DaemonSet" .Release.Namespace "shimai-daemon" | dig "spec" "template" "spec" "volumes" list }}
+{{- if and (eq .name "state") (ne .hostPath.path $.Values.stateDir) }}
+{{- fail (printf "the nodes have their data in %s; set stateDir to that directory" .hostPath.path) }}
+{{- end }}
+{{- end }}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: shimai-daemon
+  namespace: {{ .Release.Namespace }}
+  labels: {{ include "shimai.labels" "daemon" }}
+spec:
+  selector:
+    matchLabels: {{ include "shimai.labels" "daemon" }}
+  # The next daemon stops only when the copies of the previous one are in sync again.
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate: {maxUnavailable: 1, maxSurge: 0}
+  template:
+    metadata:
+      labels: {{ include "shimai.labels" "daemon" }}
+    spec:
+      {{- include "shimai.pod" . | nindent 6 }}
+      {{- include "shimai.nodes" . | nindent 6 }}
+      automountServiceAccountToken: false
+      # The daemon looks for the users of its devices in all processes, and some kernels refuse ublk in a PID namespace.
+      hostPID: true
+      terminationGracePeriodSeconds: 45
+      containers:
+        - name: daemon
+          {{- include "shimai.image" . | nindent 10 }}
+          command:
+            - shimaid
+            - --pod-mode
+            - --no-programs
+            - --device-front-end={{ .Values.daemon.frontEnd }}
+            {{- range .Values.daemon.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          env:
+            {{- include "shimai.env" . | nindent 12 }}
+            - {name: SHIMAI_STATE_DIR, value: {{ quote .Values.stateDir }}}
+            {{- range .Values.daemon.env }}
+            - {{ toJson . }}
+            {{- end }}
+          resources: {{ toJson .Values.daemon.resources }}
+          securityContext: {privileged: true}
+          {{- include "shimai.startupProbe" "shimai" | nindent 10 }}
+          volumeMounts:
+            - {name: dev, mountPath: /dev}
+            - {name: modules, mountPath: /lib/modules, readOnly: true}
+            - {name: run, mountPath: {{ quote .Values.runDir }}}
+            - {name: state, mountPath: {{ quote .Values.stateDir }}}
+            # A snapshot freezes the staged file system.
+            - {name: kubelet, mountPath: {{ quote .Values.kubeletDir }}, mountPropagation: HostToContainer}
+            {{- range $index, $pool := .Values.pools }}
+            - {name: pool-{{ $index }}, mountPath: {{ quote $pool.directory }}}
+            {{- end }}
+      volumes:
+        - {name: dev, hostPath: {path: /dev, type: Directory}}
+        - {name: modules, hostPath: {path: /lib/modules}}
+        - {name: run, hostPath: {path: {{ quote .Values.runDir }}, type: DirectoryOrCreate}}
+        - {name: state, hostPath: {path: {{ quote .Values.stateDir }}, type: DirectoryOrCreate}}
+        - {name: kubelet, hostPath: {path: {{ quote .Values.kubeletDir }}, type: Directory}}
+        {{- range $index, $pool := .Values.pools }}
+        - {name: pool-{{ $index }}, hostPath: {path: {{ quote $pool.directory }}, type: DirectoryOrCreate}}
+        {{- end }}
+{{- end }}

@@ -1,0 +1,49 @@
+{{- if and .Values.pullBeforeUpgrade .Values.daemon.enabled .Release.IsUpgrade }}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: shimai-image
+  namespace: {{ .Release.Namespace }}
+  labels: {{ include "shimai.labels" "image" }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+spec:
+  selector:
+    matchLabels: {{ include "shimai.labels" "image" }}
+  template:
+    metadata:
+      labels: {{ include "shimai.labels" "image" }}
+    spec:
+      {{- include "shimai.idlePod" . | nindent 6 }}
+      {{- include "shimai.nodes" . | nindent 6 }}
+---
+# Helm waits for the Job of a hook, but not for its DaemonSet.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: shimai-wait-for-image
+  namespace: {{ .Release.Namespace }}
+  labels: {{ include "shimai.labels" "wait-for-image" }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+spec:
+  template:
+    metadata:
+      labels: {{ include "shimai.labels" "wait-for-image" }}
+    spec:
+      {{- include "shimai.pod" . | nindent 6 }}
+      {{- /* A dead node has a NoExecute taint, and must not get this pod. */}}
+      {{- $placement := dict "nodeSelector" .Values.nodeSelector "tolerations" (list (dict "operator" "Exists" "effect" "NoSchedule")) }}
+      {{- include "shimai.nodes" (dict "Values" $placement) | nindent 6 }}
+      serviceAccountName: shimai-csi
+      restartPolicy: OnFailure
+      terminationGracePeriodSeconds: 0
+      containers:
+        - name: wait
+          {{- include "shimai.image" . | nindent 10 }}
+          command: [shimai-csi, wait-for-image]
+          {{- include "shimai.unprivileged" . | nindent 10 }}
+{{- end }}
