@@ -219,6 +219,7 @@ fn snapshot_view(volume: &str, name: &str, snapshot: &Snapshot) -> SnapshotView 
         missing_on: snapshot.missing.keys().cloned().collect(),
         nodes,
         pause_micros: snapshot.pause_micros,
+        for_clone: snapshot.for_clone.as_ref().map(|clone| clone.name.clone()),
         with: snapshot.group.iter().flat_map(|it| &it.volumes).filter(|it| *it != volume).cloned().collect(),
     })
 }

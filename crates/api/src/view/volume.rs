@@ -199,6 +199,9 @@ pub struct SnapshotView {
     pub missing_on: Vec<String>,
     /// How long writes were paused.
     pub pause_micros: u64,
+    /// The clone that is being created from this temporary snapshot. The cluster deletes the snapshot afterwards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub for_clone: Option<String>,
     /// The other volumes whose snapshots of this name were taken at the same instant.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub with: Vec<String>,
