@@ -62,11 +62,13 @@ pub(in crate::daemon) fn apply_rules(node: &Node, manager: &Manager, only: Optio
     let members: Arc<BTreeSet<_>> = Arc::new(state.members.values().map(|it| it.fingerprint.clone()).collect());
     for (name, registry) in lock(&all.by_name).iter().filter(|(name, _)| only.is_none_or(|it| it == name.as_str())) {
         let volume = state.catalog().volumes.get(name);
+        let operation = volume.and_then(|volume| volume.operation.as_ref());
         registry.set_rules(ExportRules {
             contents_id: volume.and_then(|volume| catalog::contents_id(&state, volume)),
             restore_id: volume.and_then(|volume| Some(volume.restore.as_ref()?.id)),
             mounted: mounts.protected_volumes(&state, name).into_iter().collect(),
-            pending_command: volume.and_then(command_that_refuses_clients),
+            pending_command: operation.filter(|it| it.kind.replaces_data()).map(|it| it.kind.command()),
+            has_only_snapshots: volume.is_some_and(|it| it.has_only_snapshots),
             is_reserved: volume.is_some_and(|it| {
                 !it.allows_network_writes && (it.attachment.is_some() || it.writable_exports().next().is_some())
             }),
@@ -74,11 +76,6 @@ pub(in crate::daemon) fn apply_rules(node: &Node, manager: &Manager, only: Optio
             members: Arc::clone(&members),
         });
     }
-}
-
-fn command_that_refuses_clients(volume: &Volume) -> Option<&'static str> {
-    let pending = volume.operation.as_ref().map(|it| &it.kind).filter(|kind| kind.replaces_data());
-    pending.or(volume.has_only_snapshots.then_some(&catalog::OperationKind::DeleteData)).map(|kind| kind.command())
 }
 
 fn access_list(volume: &Volume) -> AccessList {

@@ -196,6 +196,9 @@ impl FilteredExports<'_> {
         {
             export.refusal = Some(format!("{name} is busy with `shimai {command}`; try again when that has finished"));
         }
+        if self.exports.registry.rules().has_only_snapshots {
+            export.refusal = Some(format!("the volume {name} was deleted, and only its snapshots are left"));
+        }
     }
 
     fn may_open(&self, export: &Export) -> bool {

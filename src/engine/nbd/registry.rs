@@ -26,6 +26,8 @@ pub(crate) struct ExportRules {
     pub(crate) mounted: BTreeSet<u16>,
     /// The pending command that replaces or deletes the data. New clients are refused meanwhile.
     pub(crate) pending_command: Option<&'static str>,
+    /// Whether the volume was deleted without its snapshots.
+    pub(crate) has_only_snapshots: bool,
     /// Whether an export or an attachment is the volume's writer, so that other network clients may only read.
     pub(crate) is_reserved: bool,
     /// The clients that may open the volume on the export port.
