@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::{Resource, ResourceExt};
 use serde_json::json;
-use shimai_api::view::VolumeState;
+use shimai_api::view::{StorageView, VolumeState};
 
 use super::cache::Objects;
 use super::context::Context;
@@ -66,6 +66,14 @@ fn wants_volume(claim: &PersistentVolumeClaim) -> bool {
 pub(super) fn is_due(claim: &PersistentVolumeClaim, volumes: &Objects<PersistentVolume>) -> bool {
     has_finalizer(claim, FINALIZER)
         || wants_volume(claim) && !volumes.contains_key(&Origin::of_claim(claim).volume_name())
+}
+
+/// Whether the daemon is still creating a volume. The clone of a volume begins as a snapshot of its source.
+fn is_being_created(storage: &StorageView, name: &str) -> bool {
+    storage.volumes.iter().any(|volume| {
+        volume.name == name && volume.state == VolumeState::Creating
+            || volume.snapshots.iter().any(|snapshot| snapshot.for_clone.as_deref() == Some(name))
+    })
 }
 
 /// The request without its source, and the labels for it.
@@ -145,20 +153,15 @@ async fn provision(context: Arc<Context>, claim: PersistentVolumeClaim) -> Resul
     }
     // An earlier attempt can have made the volume, although its class or its source has changed since.
     let storage = context.driver.daemon().storage().await?;
-    match storage.volumes.iter().find(|volume| volume.name == name).map(|it| (it, Origin::of_volume(it))) {
-        Some((volume, Some(origin))) => {
-            if create(&volumes, origin.persistent_volume(volume, class.as_ref())).await?.is_some() {
-                let nodes = Vec::from_iter(volume.copies.iter().map(|copy| copy.node.as_str())).join(", ");
-                context
-                    .inform(&claim.object_ref(&()), "ProvisioningSucceeded", &format!("created {name} on {nodes}"))
-                    .await;
-            }
+    let volume = storage.volumes.iter().find(|volume| volume.name == name);
+    if let Some((volume, origin)) = volume.zip(volume.and_then(Origin::of_volume)) {
+        if create(&volumes, origin.persistent_volume(volume, class.as_ref())).await?.is_some() {
+            let nodes = Vec::from_iter(volume.copies.iter().map(|copy| copy.node.as_str())).join(", ");
+            let message = format!("created {name} on {nodes}");
+            context.inform(&claim.object_ref(&()), "ProvisioningSucceeded", &message).await;
         }
-        Some((volume, None)) if volume.state == VolumeState::Creating => {
-            return created.and(Err(Error::NotReady("volume", name)));
-        }
-        _ if wants_volume(&claim) => return created.and(Err(Error::NotReady("volume", name))),
-        _ => {}
+    } else if wants_volume(&claim) || is_being_created(&storage, &name) {
+        return created.and(Err(Error::NotReady("volume", name)));
     }
     remove_finalizer(&claims, &claim, FINALIZER).await
 }
@@ -229,6 +232,13 @@ mod tests {
             assert_eq!((is_due(&claim, &Objects::new()), wants_volume(&claim)), expected, "{claim:?}");
         }
         assert!(!is_due(&pending(), &objects([volume()])));
+    }
+
+    #[test]
+    fn unfinished_volume_or_clone_is_waited_for() {
+        let volumes = json!([{ "name": "new", "state": "creating" }, { "name": "source", "snapshots": [{ "for-clone": "clone" }] }]);
+        let storage = with(StorageView::default(), "/volumes", volumes);
+        assert_eq!(["new", "clone", "source"].map(|name| is_being_created(&storage, name)), [true, true, false]);
     }
 
     #[test]
