@@ -1,4 +1,5 @@
 # Each job runs one of the commands in CONTRIBUTING.md or docs/install.md. Add checks to xtask, not here.
+# .ci/run tests the CSI driver, and `dist` builds its image. `full kubernetes` needs cgroup v1, which these runners lack.
 name: CI
 
 on:

@@ -1,6 +1,6 @@
 //! Errors have types. `Result<_, String>` remains only where a released signature requires it.
 
-use crate::repository::product_sources;
+use crate::repository::{product_sources, sources};
 use crate::rust_text::{code_of, without_tests};
 
 /// Lower it when a signature goes away; never raise it.
@@ -8,8 +8,10 @@ const STRING_ERRORS_MAX: usize = 60;
 
 #[test]
 fn product_has_few_string_errors() {
-    let files =
-        product_sources().into_iter().filter(|(path, _)| !path.contains("/tests/") && !path.ends_with("/tests.rs"));
+    let files = product_sources()
+        .into_iter()
+        .chain(sources("csi", "rs"))
+        .filter(|(path, _)| !path.contains("/tests/") && !path.ends_with("/tests.rs"));
     let counts = files.map(|(path, text)| (path, string_errors(without_tests(&code_of(&text)))));
     let counts: Vec<_> = counts.filter(|(_, count)| *count > 0).collect();
     let total: usize = counts.iter().map(|(_, count)| count).sum();

@@ -37,12 +37,12 @@ fn no_rust_file_exceeds_the_line_limit() {
 
 #[test]
 fn every_source_file_starts_with_a_module_comment() {
-    assert_clean(product_sources(), module_comment);
+    assert_clean([product_sources(), sources("csi", "rs")].concat(), module_comment);
 }
 
 #[test]
 fn unit_test_files_follow_the_naming_convention() {
-    assert_clean([product_sources(), sources("xtask", "rs")].concat(), test_file_name);
+    assert_clean([product_sources(), sources("csi", "rs"), sources("xtask", "rs")].concat(), test_file_name);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 mod bench;
 mod chart;
 mod compat;
+mod csi;
 mod dist;
 #[cfg(test)]
 mod doc_commands;
@@ -35,7 +36,7 @@ usage: cargo xtask quick [STEP...]    after each edit: lints, unit and golden te
        cargo xtask torture            real daemons on disks that lose power
        cargo xtask bench [STEP...]    the benchmarks, beside other servers
        cargo xtask chart              draws the chart of docs/guide/performance.md from benches/README.md
-       cargo xtask dist [STEP...]     the Debian package, the RPM and a static program
+       cargo xtask dist [STEP...]     the Debian package, the RPM, a static program, the image and chart for Kubernetes
        cargo xtask messages           updates po/ja.po from the source
        cargo xtask steps              lists all steps";
 

@@ -94,6 +94,16 @@ const GROUPS: &[Group] = &[
         ],
     },
     Group {
+        steps: &["csi"],
+        packages: &[
+            ("iproute2", &["/usr/sbin/ip", "/sbin/ip", "/bin/ip"]),
+            ("libnbd-bin", &["/usr/bin/nbdinfo"]),
+            ("fuse3", &["/usr/bin/fusermount3"]),
+            ("e2fsprogs", &["/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"]),
+            ("xfsprogs", &["/usr/sbin/xfs_io"]),
+        ],
+    },
+    Group {
         steps: &["interop", "cluster"],
         packages: &[
             ("qemu-system-x86", &["/usr/bin/qemu-system-x86_64"]),
@@ -170,6 +180,7 @@ const START_POLICY: &str = "/usr/sbin/policy-rc.d";
 const DAEMONS: &[(&str, &str)] = &[
     ("ceph-mon", "ceph.target"),
     ("ceph-mon", "rbdmap"),
+    ("containerd", "containerd"),
     ("corosync", "corosync"),
     ("pacemaker", "pacemaker"),
     ("pcs", "pcsd"),
@@ -283,6 +294,33 @@ pub(crate) fn install_for_benchmarks() -> Result<()> {
         ("ceph-mon", &["/usr/bin/ceph-mon"]),
         ("ceph-osd", &["/usr/bin/ceph-osd"]),
     ])
+}
+
+/// Installs the programs that build the image for Kubernetes.
+pub(crate) fn install_image_builder() -> Result<()> {
+    install_missing(&[("mmdebstrap", &["/usr/bin/mmdebstrap"]), OPENSSL])
+}
+
+/// Installs a container runtime and PostgreSQL from Debian, and Kubernetes, Helm and Nomad from conda-forge.
+pub(crate) fn install_kubernetes() -> Result<()> {
+    disable_default_postgres_cluster()?;
+    install_missing(&[
+        ("runc", &["/usr/sbin/runc", "/usr/bin/runc"]),
+        ("containerd", &["/usr/bin/containerd"]),
+        ("containernetworking-plugins", &["/usr/lib/cni/ptp"]),
+        ("busybox-static", &["/usr/bin/busybox", "/bin/busybox"]),
+        ("iproute2", &["/usr/sbin/ip", "/sbin/ip", "/bin/ip"]),
+        ("procps", &["/usr/bin/pgrep"]),
+        ("postgresql-15", &["/usr/lib/postgresql/15/bin/postgres"]),
+    ])?;
+    let tools = std::path::absolute("target/kubernetes/tools")?;
+    if ["kubelet", "kubectl", "helm", "etcd", "nomad"].iter().all(|program| tools.join("bin").join(program).exists()) {
+        return Ok(());
+    }
+    let mut command = Command::new("micromamba");
+    command.args(["create", "--quiet", "--yes", "--override-channels", "--channel=conda-forge", "--prefix"]).arg(tools);
+    command.args(["kubernetes-server=1.34", "kubernetes-client=1.34", "kubernetes-helm=4", "etcd=3.4", "nomad=1.11"]);
+    run(&mut command).context("cannot install Kubernetes from conda-forge, which needs the program micromamba")
 }
 
 /// Builds the test programs of other projects.

@@ -38,6 +38,9 @@ pub(crate) struct Scope {
     pub(crate) filter: Vec<String>,
 }
 
+/// Runs a `cargo test` with the filter of the run, and counts its results.
+pub(crate) type RunTests<'a> = &'a mut dyn FnMut(Command) -> Result<()>;
+
 /// The selected steps of a command, and how to run them.
 pub(crate) struct Plan<'a> {
     command: &'static str,
@@ -133,6 +136,9 @@ impl<'a> Plan<'a> {
         let (mut command, environment): (Command, &[(&str, &str)]) = match work {
             Work::Function(function) => return function(),
             Work::Scoped(function) => return function(&self.scope),
+            Work::Tests(function) => {
+                return function(&self.scope, &mut |command| tally.run(&mut self.filtered(command)));
+            }
             Work::Suite(suite) => (suite.command(&self.scope)?, &[]),
             Work::Background { command, .. } => (self.filtered(command(&self.scope)?), &[]),
             Work::Cargo { arguments, environment } => (self.filtered(cargo_with(arguments)), environment),

@@ -3,10 +3,10 @@
 use crate::bench::{
     ceph, checksums, comparisons, configuration, copies, defaults, mirror, monitoring, scaling, volumes,
 };
-use crate::run::Scope;
+use crate::run::{RunTests, Scope};
 use crate::suites::{SKIP_LARGE_CONFIGURATIONS, SKIP_REPORTS, SKIP_SATURATION, SKIP_STALL_TIMES, Suite};
 use crate::tiers::{self, ECOSYSTEM_PACKAGES, SKIP_UNITS, SKIP_WORKLOADS};
-use crate::{dist, fuzz, packages};
+use crate::{csi, dist, fuzz, packages};
 use anyhow::{Context, Result, bail};
 use std::process::Command;
 
@@ -31,6 +31,8 @@ pub(crate) enum Work {
     Function(fn() -> Result<()>),
     /// Rust code of this program that depends on what else is run.
     Scoped(fn(&Scope) -> Result<()>),
+    /// Rust code of this program that prepares tests and runs them.
+    Tests(fn(&Scope, RunTests<'_>) -> Result<()>),
     /// A program that starts with the earlier step `from`, at the lowest priority. It uses the processor time that the
     /// steps in between leave idle. Programs that start with the same step run one after the other.
     Background { from: &'static str, command: fn(&Scope) -> Result<Command> },
@@ -269,6 +271,11 @@ pub(crate) const FULL: &[Step] = &[
                 .env("SHIMAI_STATIC_PROGRAM", "target/image/shimai"))
         },
     ),
+    Step {
+        name: "kubernetes",
+        heading: "the chart and the image on three kubelets; Nomad; devices through a pod restart, emulated",
+        work: Work::Tests(csi::full),
+    },
     function(
         "install",
         "`cargo package` and `cargo install`, and the demo of the installed programs",
@@ -429,6 +436,11 @@ pub(crate) const BENCH: &[Step] = &[
         "how long writes pause when a part hangs, is slow or is far away",
         &["test", "--locked", "--release", "--test=cluster", "stall_times::", "--", "--nocapture"],
     ),
+    Step {
+        name: "kubernetes",
+        heading: "from a claim to a running pod, ten node losses, fifty idle volumes",
+        work: Work::Tests(csi::bench),
+    },
     KERNEL_BENCH,
     cargo("criterion", "parts of the product, one at a time", &["bench", "--locked"]),
 ];
@@ -438,6 +450,7 @@ pub(crate) const DIST: &[Step] = &[
     function("deb", "target/dist/shimai.deb", || dist::package("deb")),
     function("rpm", "target/dist/shimai.rpm", || dist::package("rpm")),
     function("static", "target/dist/shimai, which needs no library", dist::static_program),
+    function("kubernetes", "target/dist/shimai-kubernetes.tar and shimai-chart.tgz", csi::dist),
 ];
 
 /// Prints the names of all steps.
@@ -477,15 +490,21 @@ pub(crate) fn seeds(first: u64, count: u64) -> Command {
 }
 
 fn deny() -> Result<()> {
-    ensure_cargo_command("deny")?;
-    run(Command::new("cargo").args(["deny", "check", "bans", "licenses", "sources"]))
+    cargo_deny(&["bans", "licenses", "sources"])
 }
 
 /// Checks security advisories. It is separate from `deny`, because the database comes from GitHub and the network may
 /// fail.
 fn advisories() -> Result<()> {
+    cargo_deny(&["advisories"])
+}
+
+/// Checks the workspace and the CSI driver, both with the `deny.toml` of the root.
+fn cargo_deny(checks: &[&str]) -> Result<()> {
     ensure_cargo_command("deny")?;
-    run(Command::new("cargo").args(["deny", "check", "advisories"]))
+    ["Cargo.toml", csi::MANIFEST].into_iter().try_for_each(|manifest| {
+        run(Command::new("cargo").args(["deny", "--manifest-path", manifest, "check"]).args(checks))
+    })
 }
 
 /// Tests `crates/io`, the only crate with `unsafe`, under AddressSanitizer. Leaks also fail.

@@ -9,7 +9,7 @@ use anyhow::Result;
 
 use crate::run::{AfterFailure, Plan, Scope, with_defaults};
 use crate::steps::{SEEDS, Step, Work, cargo, cargo_release, cargo_with, commit_number, function, seeds, target};
-use crate::{messages, packages, scripts, suites};
+use crate::{csi, messages, packages, scripts, suites};
 
 const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
 
@@ -88,6 +88,7 @@ pub(crate) const TEST: &[Step] = &[
     },
     FMT,
     cargo("fuzz-fmt", "rustfmt on the fuzz targets", &["fmt", "--manifest-path", FUZZ_MANIFEST, "--check"]),
+    cargo("csi-fmt", "rustfmt on the CSI driver", &["fmt", "--manifest-path", csi::MANIFEST, "--check"]),
     MESSAGES,
     function("scripts", "shellcheck, ruff, mypy, eslint and tsc", scripts::lint),
     background("build", "the programs and test suites, optimised", "packages", |_| {
@@ -121,6 +122,12 @@ pub(crate) const TEST: &[Step] = &[
     background("unit-build", "the unit tests, with debug assertions", "fencing", |_| {
         Ok(cargo_with(&[UNIT, &["--no-run"]].concat()))
     }),
+    background("csi-build", "the CSI driver and its tests, unoptimised, with lints", "fencing", csi::build),
+    Step {
+        name: "csi",
+        heading: "the CSI driver: unit tests, and gRPC against real daemons",
+        work: Work::Tests(csi::test),
+    },
     cargo("cluster-emulated", "ublk through a restart, and LVM thin pools, on emulated kernels", EMULATED),
     cargo("xtask", "tests of these commands", &["test", "--locked", "--package", "xtask"]),
     cargo("unit", "unit tests, including those that need root", UNIT),

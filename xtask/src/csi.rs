@@ -1,0 +1,83 @@
+//! Builds and tests the CSI driver in `csi/`, which is a Cargo workspace of its own, with its image and Helm chart.
+
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::packages;
+use crate::run::{RunTests, Scope};
+use crate::steps::{cargo_release, cargo_with, run};
+
+pub(crate) const MANIFEST: &str = "csi/Cargo.toml";
+
+/// The script that runs the Kubernetes cluster of the tests.
+const CLUSTER: &str = "csi/tests/kubernetes/tools/cluster";
+
+/// The tests that restart the daemon under ublk and NBD devices. The nodes of [`CLUSTER`] have neither.
+const DEVICE_TESTS: &str = "survive_a_pod_restart";
+
+/// Cargo on the driver. It uses the workspace's target directory, where some dependencies are already built.
+fn cargo(command: &str, arguments: &[&str]) -> Command {
+    cargo_with(&[&[command, "--locked", "--manifest-path", MANIFEST, "--target-dir", "target"], arguments].concat())
+}
+
+fn linted_tests(arguments: &[&str]) -> Command {
+    let mut command = cargo("test", arguments);
+    command.env("RUSTC_WORKSPACE_WRAPPER", "csi/tests/lint-and-compile");
+    command
+}
+
+/// The command that builds and lints the driver and all its tests, unoptimised.
+pub(crate) fn build(_: &Scope) -> Result<Command> {
+    Ok(linted_tests(&["--no-run", "--lib", "--test=*"]))
+}
+
+/// Runs the unit tests, and the gRPC tests against the optimised daemons.
+pub(crate) fn test(_: &Scope, run_tests: RunTests<'_>) -> Result<()> {
+    // Any test target brings the daemons with it. After the step `build` this compiles nothing.
+    run(&mut cargo_release(&["--no-run", "--test=tidy"]))?;
+    run_tests(linted_tests(&[]))
+}
+
+/// Builds the image and packs the chart.
+pub(crate) fn dist() -> Result<()> {
+    packages::install_image_builder()?;
+    run(&mut cargo_with(&["build", "--release", "--locked", "--bins"]))?;
+    run(&mut cargo("build", &["--release"]))?;
+    run(Command::new("packaging/container/build-kubernetes-image")
+        .arg("target/dist/shimai-kubernetes.tar")
+        .args(["shimai", "shimaid", "shimai-csi"].map(|program| format!("target/release/{program}"))))?;
+    // This is the format of `helm package`, so a release build needs no Helm.
+    run(Command::new("tar").args(["--create", "--gzip", "--sort=name", "--owner=0", "--group=0"]).args([
+        "--file=target/dist/shimai-chart.tgz",
+        "--directory=packaging/helm",
+        "shimai",
+    ]))
+}
+
+/// Runs the scenarios on Kubernetes and, unless some are named, the device tests in the emulated machine.
+pub(crate) fn full(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
+    let scenarios = on_kubernetes(&["--skip=benchmarks::"], run_tests);
+    if scope.filter.is_empty() {
+        packages::install_for(|step| step == "cluster")?;
+        run(Command::new("tests/tools/fetch-ecosystem").arg("target"))?;
+        run_tests(cargo_release(&["--test=cluster", "--", "--test-threads=1", DEVICE_TESTS]))?;
+    }
+    scenarios
+}
+
+/// Runs the benchmarks on Kubernetes, or the named ones.
+pub(crate) fn bench(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
+    on_kubernetes(if scope.filter.is_empty() { &["benchmarks::"] } else { &[] }, run_tests)
+}
+
+/// Runs tests of the release files. The first test starts the cluster, and the others share it.
+fn on_kubernetes(selection: &[&str], run_tests: RunTests<'_>) -> Result<()> {
+    packages::install_kubernetes()?;
+    dist()?;
+    // An interrupted run leaves its cluster, with the old image.
+    run(Command::new(CLUSTER).arg("down"))?;
+    let arguments = ["--release", "--test=kubernetes", "--", "--test-threads=1", "--nocapture"];
+    let result = run_tests(cargo("test", &[&arguments, selection].concat()));
+    result.and(run(Command::new(CLUSTER).arg("down")))
+}
