@@ -1,0 +1,15 @@
+//! Tests of the released chart and image on a real control plane and three real kubelets.
+//!
+//! `cargo xtask full kubernetes -- NAME` runs the scenarios whose names contain NAME. They share one cluster, and run one at a
+//! time. A plain `cargo test` leaves the cluster running, for inspection with `tools/cluster`.
+
+mod benchmarks;
+mod chart;
+mod claims;
+mod faults;
+mod guide;
+mod lab;
+mod node_loss;
+mod nomad;
+mod restarts;
+mod snapshots;

@@ -1,0 +1,60 @@
+//! Restarts of the chart's pods.
+//!
+//! The nodes have only FUSE devices, which fail with their daemon. `tests/cluster/ecosystem/local_devices` shows on an emulated
+//! kernel that ublk and NBD devices continue.
+
+use serde_json::json;
+
+use crate::lab::api::{apply, bound_volume, kubectl, new_class, wait_for_event};
+use crate::lab::machines::kill_in_pods;
+use crate::lab::writer::Writer;
+use crate::lab::{self, daemons, scenario};
+
+fn restart(component: &str, node: &str) {
+    let selection = format!("--selector=app.kubernetes.io/component={component} --field-selector=spec.nodeName={node}");
+    assert!(kubectl(&format!("delete pods --namespace=shimai {selection}")).contains("deleted"));
+    lab::wait_until_healthy();
+}
+
+#[test]
+fn restart_of_the_driver_or_of_a_secondarys_daemon_causes_no_error() {
+    scenario(|| {
+        let writer = Writer::start("data", "shimai", "alpha");
+        for (component, node) in [("driver", "alpha"), ("daemon", "bravo"), ("daemon", "charlie")] {
+            restart(component, node);
+            writer.assert_undisturbed();
+        }
+    });
+}
+
+#[test]
+fn pod_whose_device_has_failed_is_restarted() {
+    scenario(|| {
+        let writer = Writer::start("data", "shimai", "alpha");
+        let faults: [fn(&str); 3] = [
+            |node| kill_in_pods(&[node], "nbdfuse"),
+            |node| restart("daemon", node),
+            |node| kill_in_pods(&[node], "shimaid --pod-mode"),
+        ];
+        for fault in faults {
+            let last = writer.next_write();
+            fault(&last.node);
+            writer.write_after_restart(&last);
+            lab::wait_until_healthy();
+            writer.assert_nothing_lost();
+        }
+        wait_for_event(&writer.pod, "DeviceFailed", "has failed");
+    });
+}
+
+#[test]
+fn upgrade_replaces_all_daemons_under_load_and_adds_a_pool() {
+    scenario(|| {
+        let writer = Writer::start("data", "shimai", "alpha");
+        lab::upgrade("--set pools[0].name=fast,pools[0].directory=/var/lib/shimai/pools/fast,pools[0].thin=true");
+        writer.assert_nothing_lost();
+        apply(&[new_class("fast", json!({ "pool": "fast" }))]);
+        Writer::start("fast", "fast", "bravo").assert_undisturbed();
+        assert_eq!(daemons::volume(&bound_volume("fast")).pool, "fast");
+    });
+}
