@@ -61,7 +61,7 @@ fn links_lead_to_files_and_headings() {
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
 
-/// The number of command blocks on each page. Tests in `tests/cluster` run every block, so before you raise a number, add
+/// The number of command blocks on each page. Tests in `tests/cluster` or `csi` run every block, so before you raise a number, add
 /// the new block to one of them; `ecosystem/doc_commands.rs` is the usual place.
 const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("README.md", 1),
@@ -86,6 +86,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/drills.md", 3),
     ("docs/guide/examples.md", 4),
     ("docs/guide/fencing.md", 5),
+    ("docs/guide/kubernetes.md", 3),
     ("docs/guide/monitoring.md", 5),
     ("docs/guide/operations.md", 12),
     ("docs/guide/pools.md", 2),
