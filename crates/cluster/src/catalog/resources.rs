@@ -24,7 +24,7 @@ pub fn address_service(volume: &str) -> String {
 /// The id of the primitive that runs a volume. It is the volume's name unless the volume was adopted.
 #[must_use]
 pub fn volume_service(configuration: &Configuration, volume: &str) -> Option<String> {
-    effective::volumes(configuration).into_iter().find(|(_, resource)| resource == volume).map(|(service, _)| service)
+    effective::service_of(configuration, volume)
 }
 
 /// Refuses a configuration change that would leave a volume of the catalog without its cluster resource.

@@ -37,9 +37,10 @@ impl Scheduler<'_> {
             if busy.is_empty() {
                 continue;
             }
-            let staying = self.keep_on(node, &busy);
+            let kept = self.keep_on(node, &busy);
             if std::mem::take(&mut self[node].is_standby) {
                 standby_nodes.push(node);
+                let staying = self.with_colocated(&kept);
                 for part in self.all_parts() {
                     if !staying.contains(&self.root(part)) {
                         self.add_score(part, node, Score::NEVER);
@@ -73,7 +74,7 @@ impl Scheduler<'_> {
         self[part].running_on == [node] && !self[part].is_failed
     }
 
-    /// Makes the busy resources and what they need unmanaged. Returns the outermost resources that may run on the node.
+    /// Makes the busy resources and what they need unmanaged. Returns their outermost resources.
     fn keep_on(&mut self, node: NodeIndex, busy: &[PartIndex]) -> BTreeSet<PartIndex> {
         let resources = ResourceIndex::of(self.configuration);
         let sources: Vec<_> = busy.iter().map(|part| self[*part].source).collect();
@@ -91,12 +92,18 @@ impl Scheduler<'_> {
             kept.insert(self.root(part));
         }
         self.kept_on.extend(kept.iter().map(|root| (*root, node)));
+        kept
+    }
+
+    /// The outermost resources that may run on a node in standby, because the `kept` ones do.
+    fn with_colocated(&self, kept: &BTreeSet<PartIndex>) -> BTreeSet<PartIndex> {
+        let resources = ResourceIndex::of(self.configuration);
         let colocations = Dependencies::of_colocations(self.configuration, &resources);
         let mut staying = kept.clone();
         for root in self.all_parts().filter(|part| self[*part].parent.is_none()) {
             let primaries = colocations.needed_by(&[self[root].name()]);
             let primaries: BTreeSet<PartIndex> = primaries.into_iter().filter_map(|id| self.find_part(id)).collect();
-            if kept.contains(&root) || !primaries.is_disjoint(&kept) {
+            if kept.contains(&root) || !primaries.is_disjoint(kept) {
                 staying.extend(primaries.into_iter().chain([root]));
             }
         }

@@ -284,6 +284,18 @@ pub fn has_grants(parameters: &BTreeMap<String, String>) -> bool {
     parameters.get("peer-kind").is_none_or(|kind| kind != "kernel")
 }
 
+/// The first of the [`volumes`] that runs `resource`. It copies no other service, so callers may repeat it for every volume.
+pub(crate) fn service_of(configuration: &Configuration, resource: &str) -> Option<String> {
+    let runs_it = |service: &&Service| {
+        let ServiceKind::Primitive(primitive) = &service.kind else { return false };
+        let may_name_another = primitive.template.is_some() || !primitive.parameters.is_empty();
+        (service.id == resource || may_name_another)
+            && is_volume(primitive)
+            && resource_of(&service.id, &configuration.whole(primitive).parameters) == resource
+    };
+    tree::all(&configuration.services).into_iter().filter(runs_it).map(|service| service.id.clone()).min()
+}
+
 fn volumes_with(
     configuration: &Configuration,
     matches: fn(&BTreeMap<String, String>) -> bool,
@@ -293,7 +305,8 @@ fn volumes_with(
     while let Some(service) = left.pop() {
         match &service.kind {
             ServiceKind::Primitive(primitive) if is_volume(primitive) => {
-                let parameters = &configuration.whole(primitive).parameters;
+                let inherited = primitive.template.is_some().then(|| configuration.whole(primitive).parameters);
+                let parameters = inherited.as_ref().unwrap_or(&primitive.parameters);
                 if matches(parameters) {
                     found.insert(service.id.clone(), resource_of(&service.id, parameters));
                 }

@@ -25,9 +25,11 @@ impl<'a> Scheduler<'a> {
     /// Computes the initial node scores of all parts.
     pub(super) fn compute_location_scores(&mut self) {
         let applies = |it: &LocationScore<'_>| it.score.may_run() || !self.is_kept_on(it.service, it.node);
-        self.location_scores = self.all_location_scores().into_iter().filter(applies).collect();
-        for LocationScore { service, node, score, is_for_promoted, discovery, .. } in self.location_scores.clone() {
-            if let Some(part) = self.find_part(service).filter(|_| !is_for_promoted) {
+        let (for_promotion, for_placement): (Vec<_>, Vec<_>) =
+            self.all_location_scores().into_iter().filter(applies).partition(|it| it.is_for_promoted);
+        self.location_scores = for_promotion;
+        for LocationScore { service, node, score, discovery, .. } in for_placement {
+            if let Some(part) = self.find_part(service) {
                 self.apply_location_score(part, node, score, discovery);
             }
         }

@@ -64,7 +64,7 @@ pub(super) struct Scheduler<'a> {
     names: BTreeMap<String, Vec<PartIndex>>,
     /// The colocations.
     colocations: ColocationGraph,
-    /// The scores from location constraints.
+    /// The scores from location constraints for the Promoted role.
     location_scores: Vec<LocationScore<'a>>,
     /// Fail counts to clear because the service's configuration has changed since it failed.
     failcounts_to_clear: Vec<(PartIndex, NodeIndex)>,

@@ -95,10 +95,7 @@ impl Scheduler<'_> {
         };
         // A constraint on the cloned service applies to each instance.
         let names = [self[clone].name(), self[instance].name()];
-        let applicable = self
-            .location_scores
-            .iter()
-            .filter(|location| location.is_for_promoted && names.contains(&location.service));
+        let applicable = self.location_scores.iter().filter(|location| names.contains(&location.service));
         for location in applicable.filter(|location| location.node == node) {
             priority = priority + location.score;
         }

@@ -28,7 +28,7 @@ impl MemberTask {
     pub(super) fn reload_fence_devices(&mut self) {
         self.recheck_fence_devices();
         self.find_unfencing_devices();
-        let configuration = effective::configuration(&self.state);
+        let configuration = effective::compiled(&effective::written(&self.state));
         if !configuration.options.fences {
             // The plan that asked for the fencing would wait until every attempt has failed.
             self.withdraw_fencing();

@@ -90,7 +90,7 @@ pub(crate) fn set_scores(state: &ClusterState, status: &mut Status, service: &st
 /// True if the scheduler manages `resource`, and may promote a member that is ready to succeed its cut-off holder.
 pub(crate) fn has_ready_successor(state: &ClusterState, resource: &str) -> bool {
     let Some(configuration) = state.configuration() else { return false };
-    let Some((service, _)) = super::granted_volumes(configuration).into_iter().find(|(_, it)| it == resource) else {
+    let Some(service) = super::service_of(configuration, resource) else {
         return false;
     };
     let holder = state.grants.record(resource).and_then(|record| record.holder.as_ref());
@@ -210,9 +210,10 @@ impl<'a> Volume<'a> {
             let mut values = configured.into_iter().chain(transient).filter_map(|attributes| attributes.get(name));
             values.any(|value| is_true(value))
         };
-        let root = tree::root(&configuration.services, self.service).map_or(self.service, |root| &root.id);
-        let mut bans = configuration.locations.iter().filter(|it| it.node == node && it.score == Score::NEVER);
-        let is_banned = bans.any(|ban| ban.service == self.service || ban.service == root);
+        let mut bans =
+            configuration.locations.iter().filter(|it| it.node == node && it.score == Score::NEVER).peekable();
+        let root = bans.peek().and_then(|_| tree::root(&configuration.services, self.service));
+        let is_banned = bans.any(|ban| ban.service == self.service || root.is_some_and(|root| ban.service == root.id));
         !(is_banned || is_set("standby") || is_set("maintenance") || self.has_attribute(node, SHUTDOWN_ATTRIBUTE))
     }
 
