@@ -19,6 +19,9 @@ use shimai_io::clock;
 /// The number of warnings in one report for which the command that starts a copy is searched.
 const ADVICE_SEARCHES_MAX: usize = 4;
 
+/// Predicting the loss of each member takes members squared times volumes steps. Beyond this many, only `quorum explain` does it.
+const LOSS_PREDICTION_WORK_MAX: usize = 100_000;
+
 impl Manager {
     /// What this member knows, if it has no quorum.
     ///
@@ -55,7 +58,9 @@ impl Manager {
         warnings.extend(self.member_warnings());
         if self.isolation().is_none() {
             let state = self.consensus().latest();
-            warnings.extend(health::of_failover(&state, &effective::configuration(&state), &self.loss_risks(&state)));
+            let work = state.members.len().pow(2) * state.catalog().volumes.len();
+            let risks = if work <= LOSS_PREDICTION_WORK_MAX { self.loss_risks(&state) } else { Vec::new() };
+            warnings.extend(health::of_failover(&state, &effective::configuration(&state), &risks));
             warnings.extend(health::of_restores(&state));
             warnings.extend(health::of_schedules(&state, now()));
         }

@@ -11,6 +11,9 @@ use crate::manager::Manager;
 /// The pause before the leader tries again to commit or undo operations.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// A pass visits every volume, so with many of them the log entries of this time share one pass.
+const PAUSE_PER_HUNDRED_VOLUMES: Duration = Duration::from_millis(20);
+
 /// While this member is the leader, commits or undoes the operations that a change of the cluster has made due, such as the loss of a
 /// node, and rebuilds lost copies. Runs until the manager ends.
 pub(in crate::daemon) async fn advance_operations(manager: Weak<Manager>) {
@@ -55,6 +58,11 @@ async fn commit_due_changes(manager: &Weak<Manager>) {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
+        }
+        let pause = PAUSE_PER_HUNDRED_VOLUMES * u32::try_from(catalog.volumes.len() / 100).unwrap_or(0);
+        drop(state);
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
         }
         tokio::select! {
             result = states.changed() => if result.is_err() { return },
