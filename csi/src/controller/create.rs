@@ -53,7 +53,8 @@ impl Driver {
 
     /// After most codes a caller assumes that there is no volume, and would never delete it.
     async fn creation_error(&self, new: &NewVolume, error: ApiError) -> Status {
-        let is_absent = self.daemon().storage().await.is_ok_and(|it| find(&it, &new.action.name).is_none());
+        let (name, storage) = (&new.action.name, self.daemon().storage().await);
+        let is_absent = storage.is_ok_and(|it| find(&it, name).is_none() && !is_pending_clone(&it, name));
         if is_absent || error.kind == ErrorKind::Conflict { status(error) } else { with_code(Code::Aborted, error) }
     }
 }
@@ -151,6 +152,12 @@ fn set_node(action: &mut CreateVolume, requirement: &TopologyRequirement) {
     } else {
         action.preferred_node = node;
     }
+}
+
+/// Whether the daemon is taking the snapshot for a clone that is not in the catalog yet.
+pub(super) fn is_pending_clone(storage: &StorageView, name: &str) -> bool {
+    let mut snapshots = storage.volumes.iter().flat_map(|volume| &volume.snapshots);
+    find(storage, name).is_none() && snapshots.any(|it| it.for_clone.as_deref() == Some(name))
 }
 
 fn find<'a>(storage: &'a StorageView, name: &str) -> Option<&'a VolumeView> {

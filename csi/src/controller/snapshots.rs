@@ -69,6 +69,7 @@ impl Driver {
         let volumes = storage.volumes.iter().filter(|it| selects(&request.source_volume_id, &it.name));
         let all = volumes
             .flat_map(|volume| &volume.snapshots)
+            .filter(|it| it.for_clone.is_none())
             .map(|it| (snapshot_handle(it), Entry { snapshot: Some(describe(it)) }))
             .filter(|(handle, _)| selects(&request.snapshot_id, handle));
         let (entries, next_token) = page(all.collect(), &request.starting_token, request.max_entries)?;

@@ -5,6 +5,7 @@ use shimai_api::view::{VolumeState, VolumeView};
 use shimai_api::{Action, ChangeOptions, ErrorKind, build};
 use tonic::{Code, Status};
 
+use super::create::is_pending_clone;
 use super::page::page;
 use crate::Driver;
 use crate::crash_point::crash_point;
@@ -24,6 +25,9 @@ impl Driver {
     pub async fn delete_volume(&self, handle: &str) -> Result<(), Status> {
         let Some(volume) = request::possible_volume(handle)? else { return Ok(()) };
         self.exclusively("DeleteVolume", Subject::Volume(volume.clone()), |driver| async move {
+            if is_pending_clone(&driver.daemon().storage().await?, &volume) {
+                return Err(Status::aborted(format!("{volume} is still being cloned; try again later")));
+            }
             let action = Action::DeleteVolume(build!(DeleteVolume { volume, keep_snapshots: true }));
             driver.daemon().change(action, build!(ChangeOptions { if_exists: true })).await.map_err(status)?;
             crash_point("delete:committed");
