@@ -159,6 +159,7 @@ fn volume_is_formatted_once_cloned_in_use_and_taken_over_by_a_node_without_a_cop
         })));
     }
     api[2].cluster_when(|it| it.lost_attachments.is_empty() && it.members[2].volumes == ["twin"]);
+    assert_eq!(cluster.sh(2, "ls /run/shimai/devices/disks"), "");
     for (snapshot, expected) in [("blank", true), ("before-rollback-1", false)] {
         let reply = cluster.sh(2, &format!("shimai snapshot rollback data {snapshot} --yes --json"));
         assert_eq!(reply.contains("awaits-format"), expected, "{reply}");

@@ -151,6 +151,9 @@ impl AttachedDevice {
         if self.is_marked() {
             self.check_unused().await?;
             self.device.detach().await?;
+            // The volume may never return to this node. Only a FUSE device has these files.
+            let file = &self.disk().file;
+            let _ = [self.device.state_file("loop"), file.with_extension("log"), file.clone()].map(fs::remove_file);
         }
         Ok(())
     }
