@@ -15,8 +15,8 @@ use super::resync_snapshots::is_resync_snapshot;
 use super::size::SIZE_MIN;
 use super::users::{check_no_failed_stop, replace_contents};
 use super::{
-    Catalog, CatalogError, Edit, OldData, Operation, OperationKind, Source, Volume, copy_set, create, is_asynchronous,
-    is_online, plan_delete,
+    Catalog, CatalogError, Edit, NodeOffers, OldData, Operation, OperationKind, Source, Volume, copy_set, create,
+    is_asynchronous, is_online, plan_delete,
 };
 use crate::state::timeline::StorageKind;
 use shimai_model::error_kind::ErrorKind;
@@ -25,7 +25,7 @@ use shimai_model::error_kind::ErrorKind;
 ///
 /// # Errors
 /// The volume is in use or busy, has a mount or a virtual IP, or has too few copies online.
-pub fn plan_delete_data(edit: &mut Edit<'_>, name: &str) -> Result<Option<u64>, CatalogError> {
+pub fn plan_delete_data(edit: &mut Edit<'_>, name: &str, offers: &NodeOffers) -> Result<Option<u64>, CatalogError> {
     let (state, volume) = (edit.state, edit.catalog.volume(name)?);
     if !has_snapshots(volume) {
         return plan_delete(edit, name, false);
@@ -43,14 +43,20 @@ pub fn plan_delete_data(edit: &mut Edit<'_>, name: &str) -> Result<Option<u64>, 
     check_managed(edit, name, &volume)?;
     check_no_failed_stop(state, name, &volume)?;
     edit.require_safety_level();
-    let operation = operation_on_online_hosts(edit, name, &volume)?;
+    let operation = operation_on_online_hosts(edit, name, &volume, offers)?;
     check_record_can_restart(state, name, &volume, &operation)?;
     begin(edit, name, operation).map(Some)
 }
 
-fn operation_on_online_hosts(edit: &mut Edit<'_>, name: &str, volume: &Volume) -> Result<Operation, CatalogError> {
+fn operation_on_online_hosts(
+    edit: &mut Edit<'_>,
+    name: &str,
+    volume: &Volume,
+    offers: &NodeOffers,
+) -> Result<Operation, CatalogError> {
     let state = edit.state;
-    // A new disk may not read as zeroes, so one copy fills the others.
+    // One copy fills the others, unless their new disks are equal.
+    let reads_zeroes = |node: &String| offers.get(node).is_some_and(|offer| offer.usage.reads_zeroes);
     let can_serve = |node: &&String| {
         is_online(state, node) && !is_asynchronous(state, name, node) && !will_leave(state, name, node)
     };
@@ -62,7 +68,8 @@ fn operation_on_online_hosts(edit: &mut Edit<'_>, name: &str, volume: &Volume) -
     operation.nodes = prepared(volume.diskless_hosts.keys().filter(|node| is_online(state, node)));
     for (node, copy) in &volume.copies {
         if !is_left_out(edit, name, node)? {
-            let source = if node == first { Source::Blank } else { Source::Peer };
+            let is_equal = can_serve(&node) && reads_zeroes(first) && reads_zeroes(node);
+            let source = if node == first || is_equal { Source::Blank } else { Source::Peer };
             let pool = copy.disk.pool.as_ref().unwrap_or(&volume.pool);
             operation.nodes.insert(node.clone(), successor(edit, name, pool, copy, source));
         }

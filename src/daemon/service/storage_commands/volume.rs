@@ -396,11 +396,13 @@ impl<'a> Run<'a> {
     async fn delete(&self, request: &DeleteVolume) -> Outcome {
         let (keeps_disks, is_forced) = (request.keep_disks, request.force);
         let (name, before) = (self.waiter.name, &self.waiter.before);
+        let needs_new_disks = request.keep_snapshots && !before.catalog().volume(name)?.snapshots.is_empty();
+        let offers = if needs_new_disks { self.offers_for_copies(true).await? } else { NodeOffers::new() };
         let plan_delete = |edit: &mut Edit<'_>| match request.keep_snapshots {
             true if keeps_disks => {
                 Err(CatalogError::usage("a delete keeps either the disks or the snapshots, not both"))
             }
-            true => catalog::plan_delete_data(edit, name),
+            true => catalog::plan_delete_data(edit, name, &offers),
             false => catalog::plan_delete(edit, name, keeps_disks),
         };
         // A cluster resource that depends on the volume is a better explanation than its processes.

@@ -99,7 +99,7 @@ fn operation_that_would_take_the_role_is_refused() {
     let replacement = NewCopy { node: "d".into(), replaces: Some("a".into()), ..NewCopy::default() };
     for result in [
         cluster.edit(|edit, _| plan_delete(edit, "data", false).map(drop)),
-        cluster.edit(|edit, _| plan_delete_data(edit, "data").map(drop)),
+        cluster.edit(|edit, offers| plan_delete_data(edit, "data", offers).map(drop)),
         cluster.edit(|edit, offers| plan_rollback(edit, "data", "old", offers).map(drop)),
         cluster.edit(|edit, offers| plan_add_copy(edit, "data", &replacement, offers).map(drop)),
         cluster.edit(|edit, _| plan_remove_copy(edit, "data", "a")),
