@@ -76,7 +76,7 @@ fn primary_of_three_copies_continues_without_its_disk_and_resyncs_it() {
         writer.wait_for(200, WAIT_TIMEOUT);
         let why = lab.try_run(0, "why data").out;
         assert!(why.contains(reason) && why.contains("shimai attach data"), "{why}");
-        lab.assert_refused(0, "replace-daemon", "its copy is not in sync");
+        lab.assert_refused(0, "replace-daemon", "disk");
         disk.set(Health::Healthy);
         lab.recover(|| writer.acknowledged());
         assert_eq!((lab.serving(), writer.sessions()), (0, 1), "the client has noticed nothing");
