@@ -128,7 +128,7 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
         }
         MonitoringCommand::Ready => Ok(super::replacement::ready(common)),
         MonitoringCommand::GuardDevices { device_timeout } => {
-            super::replacement::guard_devices(common, Duration::from_secs(*device_timeout))
+            super::replacement::guard(common, Duration::from_secs(*device_timeout))
         }
         MonitoringCommand::Wait { name } => Ok(super::wait::wait(common, name.as_deref().filter(|it| *it != "all"))),
         MonitoringCommand::Snmp => serve_snmpd(common),

@@ -11,7 +11,7 @@ use crate::cluster::controller::REPLACEMENT_TIMEOUT;
 use crate::control::Response;
 use crate::control::replacement::{CHECK, COMMAND, HANDOVER_FILE, PROBE, READY, START, WAIT};
 use crate::io::clock;
-use crate::manager::agents::{self, KernelDevice, check_devices_outlive_daemon, local_devices};
+use crate::manager::agents::{KernelDevice, check_devices_outlive_daemon, guard_devices, local_devices};
 
 /// How long `wait-resume` waits for a daemon that has crashed to be started again.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,8 +101,8 @@ pub(super) fn ready(common: &Common) -> u8 {
     1
 }
 
-pub(super) fn guard_devices(common: &Common, limit: Duration) -> anyhow::Result<u8> {
-    let guarded = agents::guard_devices(&common.run_dir, limit).map(|()| 0);
+pub(super) fn guard(common: &Common, limit: Duration) -> anyhow::Result<u8> {
+    let guarded = guard_devices(&common.run_dir, limit).map(|()| 0);
     guarded.with_context(|| format!("cannot guard the block devices in the run directory {}", common.run_dir.display()))
 }
 
