@@ -30,6 +30,9 @@ pub struct ResumeRecord {
     /// On a Primary without a copy in the in-sync set, the daemons whose copies have every acknowledged write.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<Incarnation>,
+    /// Whether the local disks have every acknowledged write as the `sources` do, and are about to join the in-sync set.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_caught_up: bool,
 }
 
 /// Why a promotion does not continue in a restarted daemon.

@@ -100,6 +100,18 @@ impl ResumeState {
         self.record.as_ref().is_some_and(|record| !record.sources.is_empty())
     }
 
+    fn set_caught_up(&mut self, has_caught_up: bool) {
+        let Some(record) = &mut self.record else { return };
+        self.has_changed |= std::mem::replace(&mut record.has_caught_up, has_caught_up) != has_caught_up;
+    }
+
+    /// Continues from the local disks if their `Count` was committed too late for the previous daemon's record.
+    fn on_own_copy_counted(&mut self) {
+        if let Some(record) = self.record.as_mut().filter(|record| record.has_caught_up) {
+            (record.sources, record.has_caught_up, self.has_changed) = (Vec::new(), false, true);
+        }
+    }
+
     fn set_record(&mut self, record: Option<ResumeRecord>) {
         self.has_changed |= self.record != record;
         self.record = record;
@@ -196,6 +208,9 @@ impl Resource {
         let is_closing =
             matches!(self.commands.resume.stage, Stage::Closing) || self.going_down && self.commands.demoted.is_empty();
         self.commands.resume.stage = if is_closing { Stage::Closing } else { Stage::Demoted };
+        if !is_closing && !self.volumes.iter().all(Volume::has_disk) {
+            self.commands.resume.set_caught_up(false);
+        }
         let needs_no_disk = is_closing || self.commands.resume.is_diskless();
         let is_intact = |volume: VolumeIndex| {
             (needs_no_disk || self.volumes[volume].disk_state == DiskState::UpToDate)
@@ -226,6 +241,9 @@ impl Resource {
 
     #[cold]
     fn settle_wait(&mut self) {
+        if self.volumes.are_disks_up_to_date() {
+            self.commands.resume.on_own_copy_counted();
+        }
         if let Err(refusal) = self.commands.check_record(&self.rules, &self.lease).and_then(|()| self.check_disks()) {
             return self.commands.end_wait(&mut self.out, self.role, &self.volumes, Err(refusal));
         }
@@ -267,20 +285,23 @@ impl Resource {
         for volume in self.volumes.indices() {
             self.check_views(volume)?;
             let state = &self.volumes[volume];
-            if self.commands.resume.is_diskless() {
-                // The local copy has been counted or forced since, and the record does not say what that copy has.
-                let reads_own_copy = self.role == Role::Primary && state.disk_state == DiskState::UpToDate;
-                if reads_own_copy {
-                    return Err(ResumeRefusal::Incomplete);
-                }
-                continue;
-            }
             let ResumeState { stage: Stage::Waiting(waiting), record: Some(record), .. } = &mut self.commands.resume
             else {
                 return Ok(());
             };
             let is_present = !matches!(state.disk_state, DiskState::Diskless | DiskState::Failed);
-            if std::mem::replace(&mut waiting.is_attached[volume.0], is_present) && !is_present {
+            let is_lost = std::mem::replace(&mut waiting.is_attached[volume.0], is_present) && !is_present;
+            if !record.sources.is_empty() {
+                // The local copy has been counted or forced since, but may lack writes that were not flushed.
+                if self.role == Role::Primary && state.disk_state == DiskState::UpToDate {
+                    return Err(ResumeRefusal::Incomplete);
+                }
+                if is_lost {
+                    self.commands.resume.set_caught_up(false);
+                }
+                continue;
+            }
+            if is_lost {
                 return Err(ResumeRefusal::DiskLost);
             }
             let Some(disk) = state.disk.as_ref().filter(|_| state.has_disk()) else { continue };
@@ -369,6 +390,7 @@ impl Commands {
                 is_complete: false,
                 generations: Default::default(),
                 sources: Vec::new(),
+                has_caught_up: false,
             };
             self.resume.set_record(Some(record));
         }
@@ -385,6 +407,7 @@ impl Commands {
         if let Some(sources) = rules.changed_sources(peers, &record.sources) {
             (record.sources, *has_changed) = (sources, true);
         }
+        self.resume.set_caught_up(self.resume.is_diskless() && volumes.are_disks_up_to_date());
     }
 
     fn follow_generation(&mut self, volume: &Volume) {

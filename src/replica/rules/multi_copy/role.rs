@@ -197,6 +197,7 @@ impl Resource {
         let source = if self.rules.copies().members.is_diskless || is_behind {
             Source::Choosing { until: self.out.now + SOURCE_WAIT }
         } else {
+            self.rules.copies_mut().earlier.inherited = None;
             Source::Local
         };
         (self.rules.copies_mut().promotion, self.rules.copies_mut().period) = (None, Some(Period { epoch, source }));
