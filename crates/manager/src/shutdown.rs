@@ -99,7 +99,8 @@ impl Manager {
         }
         let _ = tokio::time::timeout(TAKEOVER_TIMEOUT, self.wait_for_plan()).await;
         let releases_vote = async {
-            while self.is_one_of_two_voters() || self.consensus.is_passing_vote_on() {
+            self.consensus.pass_vote_on().await;
+            while self.is_one_of_two_voters() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };

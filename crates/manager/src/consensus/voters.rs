@@ -65,14 +65,21 @@ impl Consensus {
         self.inner().voting_view(state)
     }
 
-    /// Whether a learner has yet to take the vote of this member, which is shutting down. A leader keeps its own vote to the end.
-    pub(crate) fn is_passing_vote_on(&self) -> bool {
-        let state = self.latest();
-        let view = self.voting_view(&state);
-        let has_surplus_vote = view.current.get(self.node()) > view.wanted.get(self.node());
-        let is_change_due = !view.is_committed || view.present.iter().any(|name| view.lacks_votes(name));
-        let is_leader = self.leadership().borrow().is_ours();
-        state.catalog().voters_max.is_some() && has_surplus_vote && (is_change_due || !is_leader)
+    /// Returns when a learner has taken the vote of this member, which has shut down, or if none can. A leader first transfers
+    /// its leadership, so call this after the last plan.
+    pub(crate) async fn pass_vote_on(&self) {
+        loop {
+            let (inner, state) = (self.inner(), self.latest());
+            let view = inner.voting_view(&state);
+            let has_surplus_vote = view.current.get(self.node()) > view.wanted.get(self.node());
+            if state.catalog().voters_max.is_none() || view.is_committed && !has_surplus_vote {
+                return;
+            }
+            if let Some(node) = inner.better_leader(&state, &view, true).filter(|_| view.is_committed) {
+                inner.transfer_leadership(&node).await;
+            }
+            sleep(inner.settings.timing.election.0).await;
+        }
     }
 }
 
@@ -95,7 +102,7 @@ impl Inner {
             let view = self.voting_view(&state);
             let step = next_step(&state, &view, &metrics.borrow());
             if step.is_none()
-                && let Some(node) = self.better_leader(&state, &view)
+                && let Some(node) = self.better_leader(&state, &view, false)
             {
                 self.transfer_leadership(&node).await;
                 continue;
@@ -155,7 +162,7 @@ impl Inner {
 
     /// The voter that should lead instead of this member, because this one is far from the majority or is to lose its vote. Members
     /// of earlier releases report no distance, and cannot be asked.
-    fn better_leader(&self, state: &ClusterState, view: &VotingView) -> Option<String> {
+    fn better_leader(&self, state: &ClusterState, view: &VotingView, is_exiting: bool) -> Option<String> {
         let (metrics, since) = (self.raft.metrics().borrow().clone(), self.channels.leadership.borrow().reign?.since);
         let candidates = self.transport.peers().into_iter().filter_map(|(name, peer)| {
             let matching = (*metrics.replication.as_ref()?.get(&state.members.get(&name)?.number)?)?;
@@ -166,7 +173,7 @@ impl Inner {
         let (distance, node) = candidates.min()?;
         let is_distant = self.is_much_nearer(distance) && clock::now().since(since) >= TRANSFER_AFTER;
         // A leader that is shutting down finishes its plan.
-        let loses_vote = view.wanted.get(&self.node) == Some(&0) && !has_shut_down(state, &self.node);
+        let loses_vote = view.wanted.get(&self.node) == Some(&0) && (is_exiting || !has_shut_down(state, &self.node));
         (is_distant || loses_vote).then_some(node)
     }
 
