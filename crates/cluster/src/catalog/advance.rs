@@ -79,7 +79,7 @@ fn advance_operation(edit: &mut Edit<'_>, name: &str, volume: Volume, operation:
 pub(super) fn undo(edit: &mut Edit<'_>, name: &str, node: &str, reason: &str) {
     let Some(volume) = edit.catalog.volumes.get_mut(name) else { return };
     let Some(operation) = volume.operation.take() else { return };
-    volume.failure = Some(Failure { operation: operation.id, reason: reason.into() });
+    volume.failure = Some(Failure { operation: operation.id, reason: reason.into(), kind: None });
     super::goals::record_undo(edit, name, &operation, reason);
     if operation.kind == OperationKind::Create {
         edit.catalog.volumes.remove(name);

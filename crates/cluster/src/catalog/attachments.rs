@@ -189,7 +189,7 @@ pub fn record_formatted(edit: &mut Edit<'_>, name: &str, id: u64) -> Result<(), 
 pub fn refuse_detach(edit: &mut Edit<'_>, name: &str, request: DetachRequest, reason: &str) {
     let Some(volume) = edit.catalog.volumes.get_mut(name) else { return };
     if volume.attachment.as_mut().and_then(|it| it.detach.take_if(|it| *it == request)).is_some() {
-        volume.failure = Some(Failure { operation: request.id, reason: reason.into() });
+        volume.failure = Some(Failure { operation: request.id, reason: reason.into(), kind: None });
     }
 }
 
@@ -204,7 +204,7 @@ pub fn end_attachment(edit: &mut Edit<'_>, name: &str, id: u64, failure: Option<
             edit.event(StorageKind::AttachmentLost, name, &node, reason);
         }
         (Some(_), None) => edit.event(StorageKind::VolumeDetached, name, &node, ""),
-        (None, Some(reason)) => volume.failure = Some(Failure { operation: id, reason: reason.into() }),
+        (None, Some(reason)) => volume.failure = Some(Failure { operation: id, reason: reason.into(), kind: None }),
         (None, None) => {}
     }
 }

@@ -236,7 +236,7 @@ pub(super) fn refill_missing_disk(edit: &mut Edit<'_>, name: &str, node: &str) {
         (volume.operation, volume.failure) = (Some(operation), None);
     } else {
         let reason = format!("the disk on {node} is missing, and no other copy is in sync");
-        volume.failure = Some(Failure { operation: volume.id, reason });
+        volume.failure = Some(Failure { operation: volume.id, reason, kind: None });
     }
     edit.catalog.volumes.insert(name.into(), volume);
 }

@@ -129,10 +129,10 @@ fn snapshot_outcome(
         return (is_finished(snapshot) && group.iter().all(|(_, it)| is_finished(it))).then_some(Ok(()));
     }
     let name = record.object.as_deref().unwrap_or_default();
-    failed(match stored.failure.as_ref().filter(|it| Some(it.operation) == record.work) {
-        Some(failure) => failure.reason.clone(),
-        None => format!("the snapshot {volume}@{name} was removed before it was finished"),
-    })
+    match stored.failure.as_ref().filter(|it| Some(it.operation) == record.work) {
+        Some(failure) => Some(Err(CatalogError::of(failure.kind.unwrap_or(ErrorKind::Failed), &failure.reason))),
+        None => failed(format!("the snapshot {volume}@{name} was removed before it was finished")),
+    }
 }
 
 /// A volume that an operator has disabled needs nothing more.

@@ -116,8 +116,8 @@ pub use snapshot_parts::{
 };
 pub use snapshot_retention::{PoolChange, SnapshotRetention, cancel_scheduled_snapshot, expired_snapshots};
 pub use snapshots::{
-    Capture, advance_snapshots, begin_snapshot, delete_snapshot, has_stalled_snapshots, record_capture, record_part,
-    request_snapshot,
+    Capture, advance_snapshots, begin_snapshot, delete_snapshot, has_stalled_snapshots, record_capture,
+    record_lack_of_space, record_part, request_snapshot,
 };
 pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_of};
 pub use submission::{Repetition, Submission, Submitted, Target};

@@ -75,7 +75,8 @@ pub fn record_contents(edit: &mut Edit<'_>, name: &str, id: u64, contents: &Volu
         Ok(mount)
     });
     let Ok(volume) = edit.volume(name) else { return };
-    volume.failure = judged.as_ref().err().map(|error| Failure { operation: id, reason: error.message.clone() });
+    volume.failure =
+        judged.as_ref().err().map(|error| Failure { operation: id, reason: error.message.clone(), kind: None });
     volume.mount = judged.ok();
 }
 

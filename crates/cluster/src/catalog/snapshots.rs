@@ -146,6 +146,15 @@ pub fn record_capture(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str, ou
     }
 }
 
+/// Records that a full pool is the reason why [`record_capture`] has removed a snapshot.
+pub fn record_lack_of_space(edit: &mut Edit<'_>, volume: &str, id: u64) {
+    let kind = edit.has_safety_level().then_some(ErrorKind::NoSpace);
+    let failure = edit.catalog.volumes.get_mut(volume).and_then(|it| it.failure.as_mut());
+    if let Some(failure) = failure.filter(|it| it.operation == id) {
+        failure.kind = kind;
+    }
+}
+
 /// Records the path of a part that its node has finished, or why the node could not finish it.
 pub fn record_part(edit: &mut Edit<'_>, volume: &str, disk: DiskId, outcome: &Result<String, String>) {
     let Some(record) = edit.catalog.volumes.get_mut(volume) else { return };
@@ -293,7 +302,7 @@ fn abandon_one(edit: &mut Edit<'_>, volume: &str, id: u64, reason: &str) -> Opti
     let record = edit.catalog.volumes.get_mut(volume)?;
     let snapshot = record.snapshots.remove(&name)?;
     let reason = format!("cannot create the snapshot {volume}@{name}: {reason}");
-    record.failure = Some(Failure { operation: id, reason: reason.clone() });
+    record.failure = Some(Failure { operation: id, reason: reason.clone(), kind: None });
     edit.event(StorageKind::SnapshotFailed, volume, &node_list(&snapshot), &reason);
     for (node, disk) in snapshot.disks() {
         edit.discard(node, disk.clone());

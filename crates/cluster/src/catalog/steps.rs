@@ -274,7 +274,7 @@ fn record_format(edit: &mut Edit<'_>, node: &str, name: &str) {
         && let Ok(volume) = edit.volume(name)
     {
         let reason = format!("the file system was created, but not its mount resource: {error}");
-        volume.failure = Some(Failure { operation: volume.id, reason });
+        volume.failure = Some(Failure { operation: volume.id, reason, kind: None });
     }
 }
 

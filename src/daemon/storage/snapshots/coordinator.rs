@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::barrier::{Arrival, Stage};
 use super::freeze::VolumeMount;
 use super::{Question, RETRY_DELAY, SnapshotError, ask_online, commit, engine_reply, wait_for_state};
+use crate::api::ErrorKind;
 use crate::cluster::catalog::{self, Capture, DiskId, Snapshot, SnapshotState};
 use crate::cluster::state::ClusterState;
 use crate::control::status::{PeerStatus, ResourceStatus};
@@ -97,11 +98,19 @@ impl Coordinator {
                 Err(reason)
             }
         };
+        let is_full =
+            outcome.as_ref().is_err_and(|error| catalog::CatalogError::from(error).kind() == ErrorKind::NoSpace);
         let outcome = outcome.map_err(|error| error.to_string());
         if let Err(reason) = &outcome {
             tracing::warn!(resource = volume, "cannot take a snapshot: {reason}");
         }
-        commit(&self.manager, |edit| catalog::record_capture(edit, volume, id, node, &outcome)).await;
+        commit(&self.manager, |edit| {
+            catalog::record_capture(edit, volume, id, node, &outcome);
+            if is_full {
+                catalog::record_lack_of_space(edit, volume, id);
+            }
+        })
+        .await;
         id
     }
 

@@ -79,6 +79,7 @@ impl From<&SnapshotError> for CatalogError {
         Self::new(error.to_string()).with_kind(match error {
             E::NoRoom { .. } | E::NoRoomToOverwrite { .. } | E::ThinPoolFull { .. } => ErrorKind::NoSpace,
             E::ManagerStopped | E::Lagging { .. } | E::Offline { .. } => ErrorKind::Unavailable,
+            E::OnNode { source, .. } => Self::from(&**source).kind(),
             E::Pool(error) => error.kind(),
             E::Catalog(error) => error.kind(),
             E::Call(error) => error.kind(),

@@ -61,9 +61,10 @@ pub(in crate::daemon) async fn wait_until_finished(
         let state = Arc::clone(&states.borrow_and_update());
         let record = state.catalog().volume(volume)?;
         let Some(snapshot) = record.snapshots.get(name).filter(|snapshot| snapshot.id == id).cloned() else {
-            let reason = record.failure.as_ref().filter(|it| it.operation == id).map(|it| it.reason.clone());
+            let failure = record.failure.as_ref().filter(|it| it.operation == id);
+            let kind = failure.and_then(|it| it.kind).unwrap_or(ErrorKind::Failed);
             let deleted = || format!("the snapshot {volume}@{name} was removed before it was finished");
-            return Err(CatalogError::of(ErrorKind::Failed, reason.unwrap_or_else(deleted))
+            return Err(CatalogError::of(kind, failure.map_or_else(deleted, |it| it.reason.clone()))
                 .next(format!("volume show {volume}")));
         };
         if snapshot.state == SnapshotState::Taken && snapshot.parts.values().all(|part| part.is_ready) {

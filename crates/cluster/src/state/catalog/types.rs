@@ -325,6 +325,9 @@ pub struct Failure {
     pub operation: u64,
     /// The message for the operator.
     pub reason: String,
+    /// The kind of the error. `None` means [`ErrorKind::Failed`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kind: Option<ErrorKind>,
 }
 
 /// A change of a volume that needs work on its nodes, and is not committed yet.
