@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::view::{PoolKind, ScheduleView, StorageView, VolumeView};
+use crate::api::view::{ExportView, PoolKind, ScheduleView, StorageView, VolumeView};
 use crate::cluster::catalog::format_interval;
 
 const HEADING: &str = "
@@ -58,7 +58,18 @@ fn volume(volume: &VolumeView) -> Vec<String> {
     [create]
         .into_iter()
         .chain(hosts.map(|(host, kind)| format!("volume add-copy {name} {} {kind}", host.node)))
+        .chain(volume.exports.iter().map(|it| export(volume, it)))
         .collect()
+}
+
+fn export(volume: &VolumeView, export: &ExportView) -> String {
+    let vip = volume.vip.as_deref().and_then(|vip| vip.split('/').next());
+    let address = Some(&export.address).filter(|it| export.follows_primary && Some(it.as_str()) != vip);
+    let mut command = format!("volume export {} --client {} --port {}", volume.name, export.client, export.port);
+    command += &option("address", address);
+    command.extend(export.is_read_only.then_some(" --read-only"));
+    command.extend(export.is_shared.then_some(" --shared"));
+    command
 }
 
 fn schedule(schedule: &ScheduleView) -> String {

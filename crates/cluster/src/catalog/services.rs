@@ -131,11 +131,16 @@ pub fn plan_address(edit: &mut Edit<'_>, name: &str, address: Option<&str>) -> R
         }
         (None, Some(new)) => {
             let configuration = edit.configuration();
-            check_managed(edit, name, &idle_volume(edit, name)?)?;
-            check_address(edit, &configuration, new)?;
-            let service = resources::volume_service(&configuration, name).unwrap_or_else(|| name.to_owned());
-            let command = resources::address_command(name, &service, new);
-            edit.configure(&command, &command)?;
+            let mut volume = idle_volume(edit, name)?;
+            check_managed(edit, name, &volume)?;
+            volume.vip = Some(new.to_owned());
+            // After a restore from a backup, `config load` has created the service without the catalog.
+            if !resources::own_services(&configuration, name, &volume).contains(&address_service(name)) {
+                check_address(edit, &configuration, new)?;
+                let service = resources::volume_service(&configuration, name).unwrap_or_else(|| name.to_owned());
+                let command = resources::address_command(name, &service, new);
+                edit.configure(&command, &command)?;
+            }
         }
     }
     edit.volume(name)?.vip = address.map(str::to_owned);
