@@ -112,7 +112,8 @@ has no disk on that node. This command shows the pools:
 
 ## A node is lost for good
 
-Give each of its volumes a copy on another node with `shimai node evacuate NODE`, then run `shimai cluster leave NODE`.
+Give a new machine its name and address, and run `shimai cluster token NODE | ssh NODE shimai cluster join`.
+Or give each of its volumes a copy on another node with `shimai node evacuate NODE`, then run `shimai cluster leave NODE`.
 
 ## Every month
 

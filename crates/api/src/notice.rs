@@ -169,7 +169,8 @@ pub enum Warning {
     #[error("WARNING: --force overrides this: {user}")]
     UserOverridden { user: String },
     #[error(
-        "WARNING: the ext4 file system cannot grow while it is mounted, because shimaid on {node} lacks CAP_SYS_RESOURCE"
+        "WARNING: the ext4 file system cannot grow while it is mounted, because shimaid on {node} lacks CAP_SYS_RESOURCE; \
+         grant that, or use --fs xfs with at least 300 MiB"
     )]
     FileSystemCannotGrow { node: String },
     #[error("WARNING: the copy on {node} has no checksums yet, and that node keeps trying: {problem}")]

@@ -58,7 +58,7 @@ impl Manager {
                 Err(why) if is_forced || change.forced.contains(&reference.service) => change.hints.push(why),
                 Err(why) => {
                     return Err(AdminError::Unfit(format!(
-                        "{why}; correct the name or the .res files, or add --force"
+                        "{why}; create or restore the volume first, correct the name or the .res files, or add --force"
                     )));
                 }
             }

@@ -74,7 +74,11 @@ impl<'a> Restoration<'a> {
     fn exports(&self, backup: &OpenBackup) -> Result<(Vec<String>, Vec<String>)> {
         let Self { common, name, .. } = *self;
         let status = status(common, name)?;
-        ensure!(status.role == Role::Primary, "{name} is {} on this node; restore it on the Primary", status.role);
+        ensure!(
+            status.role == Role::Primary,
+            "{name} is {} on this node; restore it on the Primary, which `shimai status` shows",
+            status.role
+        );
         let (ours, theirs): (Vec<_>, Vec<_>) =
             (status.volumes.iter().map(|it| it.number).collect(), backup.volumes.iter().map(|it| it.number).collect());
         ensure!(ours == theirs, "{name} has the volumes {ours:?}, but the backup has {theirs:?}");

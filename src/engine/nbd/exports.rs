@@ -186,7 +186,7 @@ impl Exports<'_> {
         if contents_id.is_some() && contents_id != rules.restore_id.or(rules.contents_id) {
             return Some(format!(
                 "{name} does not have the contents with this id: it may have been rolled back, restored or created again, so \
-                 drop cached data and use the export that `shimai volume show {name}` prints"
+                 drop cached data and use the new name, which `shimai volume export` or `shimai volume show {name}` prints"
             ));
         }
         if self.registry.has_exclusive_client() {

@@ -44,7 +44,9 @@ impl Credentials {
             (_, true) => {
                 format!("created the credentials of {client} in {directory}; move that directory to the client")
             }
-            (Some(_), false) => format!("{client} uses the existing credentials in {directory}"),
+            (Some(_), false) => format!(
+                "{client} uses the existing credentials in {directory}; if this cluster is new to the client, copy them there again"
+            ),
             (None, false) => format!("{client} keeps its credentials; use their directory in place of {directory}"),
         }
     }
