@@ -1,6 +1,7 @@
 //! The profiles of several copies with checksums, and the driver's access to their simulator.
 
 use shimai::metadata::layout::Placement;
+use shimai::model::copies::DiskFitness;
 use shimai::model::state::Role;
 use shimai::model::time::Instant;
 use shimai::model::units::BLOCK_BYTES;
@@ -108,7 +109,11 @@ impl Copies for Simulation {
     }
 
     fn is_healthy(&self) -> bool {
-        self.now >= self.faults.busy_until && self.recovery_blocker().or_else(|| self.unfinished_work()).is_none()
+        // The Primary learns of a detached disk later than the disk's own host.
+        let has_disk = |host| self.running(host).is_some_and(|it| it.report.disk != DiskFitness::Missing);
+        self.now >= self.faults.busy_until
+            && self.recovery_blocker().or_else(|| self.unfinished_work()).is_none()
+            && (self.log.copies().is_none() || self.copy_hosts().into_iter().all(has_disk))
     }
 
     fn separate(&mut self, host: usize, duration: u64) {

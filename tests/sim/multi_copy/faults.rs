@@ -40,6 +40,8 @@ pub(super) struct Faults {
     has_hidden_bad_sector: bool,
     /// When the last fault ends.
     pub(super) busy_until: u64,
+    /// The fence operations of two voters that have yet to reach the power switch.
+    pub(super) pending_fences: usize,
     /// An image of one host's disks, with the generation number when it was taken.
     image: Option<(HostId, Storage, u64)>,
 }

@@ -372,6 +372,8 @@ impl Simulation {
             |it: &Replica| (0..self.profile.volumes).any(|volume| it.resource.unfinished_blocks(volume) > 0);
         if !self.clients.is_idle() {
             Some("a request has no reply")
+        } else if self.faults.pending_fences > 0 {
+            Some("a node is about to be fenced")
         } else if replicas.clone().any(|replica| !replica.commands.is_empty()) {
             Some("a command has no reply")
         } else if replicas.any(|replica| has_marks(replica)) {

@@ -102,6 +102,7 @@ impl Daemon {
             TwoNodeAction::StartConsensus => self.is_raft_stopped = false,
             TwoNodeAction::Fence { request, .. } => {
                 let delay = sim.rng.spread(MILLISECOND, SWITCH_LATENCY);
+                sim.faults.pending_fences += 1;
                 self.schedule(sim, delay, TwoNodeOperation::Fence { request });
             }
             TwoNodeAction::Mark(mark) => {
@@ -135,6 +136,7 @@ impl Simulation {
             |event| Scheduled::Input { host, start: Some(start), input: Input::Daemon(DaemonInput::TwoNode(event)) };
         match operation {
             TwoNodeOperation::Fence { request } => {
+                self.faults.pending_fences -= 1;
                 if !fails || self.rng.coin() {
                     let duration = self.rng.within(MILLISECOND, self.profile.duration);
                     self.switch_off(1 - host, duration);
