@@ -94,8 +94,12 @@ impl Staging<'_> {
             (earlier, _) => earlier,
         };
         if let Some(record) = &earlier {
-            self.check_compatible(record, mount.as_ref())?;
-            match current.filter(|it| it.id == record.attachment && (record.is_block || mount.is_some())) {
+            let current = current.filter(|it| it.id == record.attachment);
+            // A record without an attachment or a mount may be from before a reboot.
+            if current.is_some() || mount.is_some() || mounts::at(&record.staging_path).await?.is_some() {
+                self.check_compatible(record, mount.as_ref())?;
+            }
+            match current.filter(|_| record.is_block || mount.is_some()) {
                 Some(attachment) => return Ok((record.clone(), attachment)),
                 None => driver.unmount_staged(volume, path).await?,
             }
