@@ -1,11 +1,14 @@
 //! Probes, creates, mounts and grows file systems with the programs of util-linux, e2fsprogs and xfsprogs.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use nix::sys::stat::{major, minor};
 use tokio::process::Command;
 
 use super::device::Device;
-use super::host::{HostError, run};
+use super::host::{HostError, on_path, run};
 use crate::names::fingerprint;
 use crate::request::FileSystem;
 
@@ -62,6 +65,16 @@ pub(super) async fn check(device: &Device, kind: FileSystem) -> Result<(), HostE
         result => drop(result?),
     }
     Ok(())
+}
+
+/// Whether an ext4 is mounted at `path`, in which the kernel has found errors. It then refuses writes.
+pub(super) async fn has_errors(path: &Path) -> bool {
+    let count = on_path("examine", path, |path| {
+        let number = path.metadata()?.dev();
+        let device = fs::read_link(format!("/sys/dev/block/{}:{}", major(number), minor(number)))?;
+        fs::read_to_string(Path::new("/sys/fs/ext4").join(device.file_name().unwrap_or_default()).join("errors_count"))
+    });
+    count.await.is_ok_and(|count| count.trim() != "0")
 }
 
 pub(super) async fn mount(device: &Device, kind: FileSystem, flags: &[String], path: &Path) -> Result<(), HostError> {

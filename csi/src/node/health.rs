@@ -8,8 +8,8 @@ use tonic::Status;
 use super::attachment::failed_device;
 use super::device::Device;
 use super::host::{HostError, on_path};
-use super::mounts;
 use super::records::Record;
+use super::{file_system, mounts};
 use crate::Driver;
 use crate::controller::condition;
 use crate::exclusion::Subject;
@@ -63,6 +63,11 @@ impl Driver {
             };
             if let Err(error) = &measured {
                 condition = abnormal(format!("{error}; {}", condition.message));
+            } else if !record.is_block && file_system::has_errors(&path).await {
+                condition = abnormal(format!(
+                    "the file system has errors, and is checked when it is staged again; {}",
+                    condition.message
+                ));
             }
             // The kubelet drops a reply without a usage, and its condition too.
             let usage = measured.unwrap_or_else(|_| vec![usage(Unit::Bytes, 0, 0, 0)]);

@@ -199,7 +199,7 @@ impl Machine {
 
     fn output(&self, script: &str) -> Output {
         let namespaces = self.namespaces.as_ref().expect("the machine is on");
-        let path = format!("{}:{}:/usr/sbin:/usr/bin:/sbin:/bin", self.path("bin").display(), programs().display());
+        let path = format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", programs().display());
         namespaces
             .enter()
             .args(["--mount", &format!("--pid=/proc/{}/ns/pid_for_children", namespaces.0.id()), "bash", "-ec", script])

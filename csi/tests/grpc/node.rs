@@ -132,3 +132,16 @@ async fn volume_that_may_have_data_is_never_formatted() {
     machine.mount("copied", "ext4").await.unwrap();
     assert_eq!(machine.sh("cat /srv/copied/file"), "precious");
 }
+
+#[tokio::test]
+async fn ext4_error_is_reported_and_cleared_by_the_next_staging() {
+    let (_switch, [machine]) = cluster().await;
+    machine.create(new_volume("data", "", 1)).await.unwrap();
+    machine.mount("data", "").await.unwrap();
+    machine.sh("echo one | dd of=/srv/data/file conv=fsync; mount -o remount,abort /srv/data.staged || :");
+    until("the error is reported", async || machine.statistics("data").await.unwrap().1.abnormal).await;
+    machine.unmount("data").await.unwrap();
+    machine.mount("data", "").await.unwrap();
+    assert!(!machine.statistics("data").await.unwrap().1.abnormal);
+    assert_eq!(machine.sh("echo two >>/srv/data/file; cat /srv/data/file"), "one\ntwo");
+}
