@@ -86,7 +86,7 @@ fn request(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(Creat
     } else {
         origin.fs.clone_from(&fs_type);
         let mount_flags = class.mount_options.clone().unwrap_or_default();
-        AccessType::Mount(MountVolume { fs_type, mount_flags, ..MountVolume::default() })
+        AccessType::Mount(MountVolume { fs_type, mount_flags })
     };
     let capability = |mode| {
         let mode = match mode {
