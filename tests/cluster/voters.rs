@@ -6,6 +6,7 @@ use crate::harness::wait::until;
 use crate::lab::WAIT_TIMEOUT;
 use crate::member_faults::{DistantLink, StateDisk};
 use crate::volume_lab::{ALL_NAMES, VolumeLab};
+use nix::sys::signal::Signal;
 use std::time::Duration;
 
 fn assert_prints(lab: &VolumeLab, side: usize, line: &str, expected: &str) {
@@ -107,6 +108,22 @@ fn voters_pass_their_votes_on_before_they_shut_down() {
     }
     lab.wait_for_output(4, "quorum status", "Votes: 2 of 3");
     lab.ok(4, "node attribute echo rack=1");
+}
+
+#[test]
+fn copy_that_is_removed_during_a_pause_stops_although_only_hosts_are_probed() {
+    let lab = VolumeLab::new();
+    lab.ok(0, "quorum voters 3");
+    lab.ok(0, "volume create data --size 8M --copies 3");
+    lab.ok(0, "volume move data alpha");
+    lab.node(2).signal(Signal::SIGSTOP);
+    lab.wait_for_output(0, "status", "Online: [ alpha bravo ]");
+    lab.ok(0, "volume remove-copy data charlie");
+    lab.node(2).signal(Signal::SIGCONT);
+    until("charlie deletes its disk", WAIT_TIMEOUT, || {
+        let files = lab.pool_files(2);
+        if files.is_empty() { Ok(()) } else { Err(files.join(" ")) }
+    });
 }
 
 #[test]
