@@ -18,6 +18,15 @@ fn grow(claim: &str, size: &str) {
     wait_until("the claim has grown", || api::claim(claim)["status"]["capacity"]["storage"] == size);
 }
 
+/// Waits until the kubelet of alpha reports this size of a claim.
+fn wait_for_statistics(claim: &str, size: u64) {
+    wait_for("the volume's statistics", || {
+        let summary = api::get("/api/v1/nodes/alpha/proxy/stats/summary");
+        let mut volumes = summary["pods"].as_array()?.iter().filter_map(|pod| pod["volume"].as_array()).flatten();
+        volumes.any(|it| it["pvcRef"]["name"] == claim && it["capacityBytes"] == size).then_some(())
+    });
+}
+
 #[test]
 fn file_system_follows_its_pod_with_any_number_of_copies() {
     scenario(|| {
@@ -45,6 +54,7 @@ fn raw_device_grows_in_use_and_follows_its_pod() {
         };
         apply(&[with(new_claim("raw", "shimai"), "/spec/volumeMode", "Block"), pod("alpha")]);
         assert_eq!(exec("raw", "blockdev --getsize64 /dev/data").trim().parse(), Ok(32 << 20));
+        wait_for_statistics("raw", 32 << 20);
         grow("raw", "64Mi");
         exec("raw", "echo kept | dd of=/dev/data bs=1M seek=63 conv=fsync");
         kubectl("delete pod raw");
@@ -63,11 +73,7 @@ fn xfs_grows_in_use_and_the_kubelet_reports_its_size() {
         let size: u64 = exec("user", "echo $(($(stat -f -c '%b * %S' /data)))").trim().parse().unwrap();
         assert!(size > 400 << 20, "{size}");
         assert_eq!(exec("user", "cat /data/file"), "kept\n");
-        wait_for("the volume's statistics", || {
-            let summary = api::get("/api/v1/nodes/alpha/proxy/stats/summary");
-            let mut volumes = summary["pods"].as_array()?.iter().filter_map(|pod| pod["volume"].as_array()).flatten();
-            volumes.any(|it| it["pvcRef"]["name"] == "data" && it["capacityBytes"] == size).then_some(())
-        });
+        wait_for_statistics("data", size);
     });
 }
 
@@ -88,7 +94,7 @@ fn second_node_gets_an_attached_volume_only_after_its_release() {
 #[test]
 fn retained_volume_can_be_bound_again() {
     scenario(|| {
-        let class = with(new_class("retain", json!({})), "/reclaimPolicy", "Retain");
+        let class = with(new_class("retain", Value::Null), "/reclaimPolicy", "Retain");
         apply(&[class, new_claim("first", "retain"), new_pod("first", "first", "alpha")]);
         exec("first", "echo kept >/data/file");
         let volume = bound_volume("first");
@@ -111,7 +117,7 @@ fn refused_claim_gets_an_event_with_the_cause() {
             new_class("misspelt", json!({ "replicas": "3" })),
             new_class("no-pool", json!({ "pool": "absent" })),
             new_class("five", json!({ "copies": "5" })),
-            new_class("plain", json!({})),
+            new_class("plain", Value::Null),
             new_claim("misspelt", "misspelt"),
             new_claim("no-pool", "no-pool"),
             new_claim("five", "five"),

@@ -1,6 +1,6 @@
 //! Faults of the driver and of the control plane. `scenario` checks that none of them leaks a volume or a disk.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::lab::api::{self, SIZE, apply, bound_volume, exec, kubectl, new_claim, new_class, new_pod, patch, with};
 use crate::lab::machines::{NODES, cluster, kill_in_pods};
@@ -45,7 +45,7 @@ fn driver_that_is_killed_at_each_step_leaks_and_deletes_nothing() {
 #[test]
 fn claims_that_are_deleted_during_creation_leave_nothing() {
     scenario(|| {
-        apply(&[new_class("plain", json!({}))]);
+        apply(&[new_class("plain", Value::Null)]);
         for kills_drivers in [false, true] {
             apply(&Vec::from_iter((0..6).map(|index| new_claim(&format!("brief-{index}"), "plain"))));
             wait_until("the first volume is in the catalog", || !daemons::volumes().is_empty());
@@ -78,7 +78,7 @@ fn writes_continue_without_the_api_server_also_when_a_copy_is_lost() {
 fn restored_etcd_gets_back_the_volumes_that_it_does_not_know() {
     scenario(|| {
         let writer = Writer::start("old", "shimai", "alpha");
-        apply(&[new_class("plain", json!({})), new_claim("deleted", "plain")]);
+        apply(&[new_class("plain", Value::Null), new_claim("deleted", "plain")]);
         bound_volume("deleted");
         cluster("save_etcd");
         kubectl("delete pvc deleted");

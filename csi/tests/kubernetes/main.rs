@@ -9,6 +9,7 @@ mod claims;
 mod faults;
 mod guide;
 mod lab;
+mod members;
 mod node_loss;
 mod nomad;
 mod restarts;

@@ -16,7 +16,9 @@ use api::{helm, kubectl, list};
 use machines::{NODES, SPARE_NODE, cluster};
 
 /// The limit of every wait. The kubelet alone can delay a retry by two minutes.
-const TIMEOUT: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(240);
+/// A longer wait is reported, because it often hides a retry.
+const SLOW: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_LINES: usize = 60;
 
@@ -45,12 +47,15 @@ pub(crate) fn scenario(body: fn()) {
 /// Polls until `probe` returns a value.
 #[track_caller]
 pub(crate) fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
+    let started = Instant::now();
     loop {
         if let Some(value) = probe() {
+            if started.elapsed() > SLOW {
+                print!("({what}: {} s) ", started.elapsed().as_secs());
+            }
             return value;
         }
-        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
+        assert!(started.elapsed() < TIMEOUT, "timed out waiting for: {what}");
         sleep(POLL_INTERVAL);
     }
 }
