@@ -116,7 +116,7 @@ pub(super) fn jobs(context: &Arc<Context>, local: &Local) -> Option<Vec<Job>> {
     let job = Job::new(node.object_ref(&()), "JoinFailed", work).depends_on((step, &cluster.identity));
     let mut jobs = vec![if step == Step::Report { job.every(REPORT_INTERVAL) } else { job }];
     let own = moved_members(&cluster, std::slice::from_ref(node));
-    if !context.options.keep_addresses && cluster.is_member && !(cluster.has_quorum && own.is_empty()) {
+    if !context.options.host_daemon && cluster.is_member && !(cluster.has_quorum && own.is_empty()) {
         let job = Job::new(node.object_ref(&()), "ReaddressFailed", readdress(Arc::clone(context), cluster));
         jobs.push(job.depends_on(own).every(ADDRESS_INTERVAL));
     }

@@ -15,7 +15,7 @@ use shimai_api::view::{ClusterView, StorageView};
 use super::cache::{self, Cache, Objects};
 use super::context::Context;
 use super::objects::CHART_LABEL;
-use super::{Local, bootstrap, drain, jobs, members, node_loss, provision, reclaim, resize, snapshots};
+use super::{Local, bootstrap, drain, jobs, members, node_loss, pools, provision, reclaim, resize, snapshots};
 
 /// What the leader's driver watches.
 pub(super) struct Caches<'a> {
@@ -81,6 +81,7 @@ async fn lead(context: &Arc<Context>, local: &Local, record: ObjectReference) {
         jobs::run(context, || snapshots::jobs(context, caches)),
         jobs::run(context, || members::token_jobs(context, caches)),
         jobs::run(context, || members::jobs(context, caches, &mut absences)),
+        jobs::run(context, || pools::jobs(context, caches)),
         jobs::run(context, || drain::jobs(context, caches)),
     );
 }

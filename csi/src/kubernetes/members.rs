@@ -1,4 +1,4 @@
-//! The leader's part of the membership: join tokens, zones, pools, voters, and the members whose Nodes were deleted.
+//! The leader's part of the membership: join tokens, zones, voters, and the members whose Nodes were deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod, Secret};
 use kube::{Resource, ResourceExt};
 use serde_json::json;
-use shimai_api::action::{CreatePool, EvacuateNode};
+use shimai_api::action::EvacuateNode;
 use shimai_api::membership::{RemoveNode, SetAttributes};
 use shimai_api::view::{ClusterView, MemberView, StorageView};
 use shimai_api::{Action, ChangeOptions, Membership, Reply, Request, build};
@@ -24,7 +24,7 @@ use super::objects::{annotation, is_component, merge, node_of};
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// The node attribute of a member that has had a Node. No other member is removed for the lack of one.
 const HAS_NODE: &str = "kubernetes";
-const SETTINGS_INTERVAL: Duration = Duration::from_secs(1800);
+const VOTERS_INTERVAL: Duration = Duration::from_secs(1800);
 
 pub(super) fn member<'a>(cluster: &'a ClusterView, name: &str) -> Option<&'a MemberView> {
     cluster.members.iter().find(|member| member.name == name)
@@ -99,28 +99,13 @@ impl Absences {
     }
 }
 
-/// A pool on those of its nodes that are online, or `None`. Creating it again extends it to more nodes.
-fn pool_on_members(pool: &CreatePool, cluster: &ClusterView) -> Option<CreatePool> {
-    let mut present = pool.clone();
-    let online = cluster.members.iter().filter(|it| it.is_online && !it.is_arbiter).map(|it| it.name.clone());
-    present.nodes = online.filter(|node| pool.nodes.is_empty() || pool.nodes.contains(node)).collect();
-    (!present.nodes.is_empty()).then_some(present)
-}
-
 pub(super) fn jobs(context: &Arc<Context>, caches: &Caches, absences: &mut Absences) -> Option<Vec<Job>> {
     let (cluster, nodes, record) = (caches.cluster.get()?, caches.nodes.get()?, &caches.record);
     let drivers = caches.pods.get()?.values().filter(|pod| is_component(pod, "driver")).count();
     let size = drivers.max(cluster.members.len());
     let online: Vec<_> = cluster.members.iter().filter(|member| member.is_online).map(|member| &member.name).collect();
     let voters = Job::new(record.clone(), "VotersFailed", set_voters(Arc::clone(context), record.clone(), size));
-    let mut jobs = vec![voters.depends_on(size).every(SETTINGS_INTERVAL)];
-    for pool in context.options.pools.iter().filter_map(|pool| pool_on_members(pool, &cluster)) {
-        let (context, name) = (Arc::clone(context), pool.name.clone());
-        let work = async move { context.change(Action::CreatePool(pool), ChangeOptions::default()).await };
-        jobs.push(
-            Job::new(record.clone(), "PoolFailed", work).about(&name).depends_on(&online).every(SETTINGS_INTERVAL),
-        );
-    }
+    let mut jobs = vec![voters.depends_on(size).every(VOTERS_INTERVAL)];
     for member in cluster.members.iter().filter(|member| member.is_online && !member.is_arbiter) {
         let Some(node) = nodes.get(&member.name) else { continue };
         let (context, attributes) = (Arc::clone(context), missing_attributes(member, node));
@@ -204,16 +189,5 @@ mod tests {
         assert!(missing_attributes(&member, &node("a")).is_empty());
         let labelled = with(node("a"), "/metadata/labels", json!({ ZONE_LABEL: "new" }));
         assert_eq!(json!(missing_attributes(&member, &labelled)), json!({ "zone": "new" }));
-    }
-
-    #[test]
-    fn pool_of_absent_nodes_is_not_created_on_all_nodes() {
-        let nodes = |names| {
-            json!(pool_on_members(&with(CreatePool::default(), "/nodes", names), &cluster("abC")).map(|it| it.nodes))
-        };
-        assert_eq!(
-            [json!([]), json!(["b", "c"]), json!(["c"])].map(nodes),
-            [json!(["a", "b"]), json!(["b"]), json!(null)]
-        );
     }
 }

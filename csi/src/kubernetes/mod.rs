@@ -17,6 +17,7 @@ mod members;
 mod node_loss;
 mod objects;
 mod origin;
+mod pools;
 mod probes;
 mod provision;
 mod reclaim;
@@ -50,9 +51,9 @@ pub struct Options {
     /// Do not move the pods of a lost node
     #[arg(long)]
     pub ignore_node_loss: bool,
-    /// Do not change the addresses of members to those of their Nodes
+    /// The daemons run on the hosts, not in pods, and keep their addresses
     #[arg(long)]
-    pub keep_addresses: bool,
+    pub host_daemon: bool,
     /// Remove an offline member when its Node has been absent for this long; by default, never
     #[arg(long, value_name = "SECONDS")]
     pub remove_deleted_nodes_after: Option<u64>,

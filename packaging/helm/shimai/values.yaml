@@ -33,6 +33,7 @@ driver:
     requests: {cpu: 10m, memory: 32Mi}
 
 # Pools besides `default`. `thin` makes sparse files. Without `nodes`, a pool is on all nodes.
+# Keep a pool in this list until `shimai pool delete` has removed it: the daemons see only the listed directories.
 #   - {name: fast, directory: /mnt/nvme, thin: false, nodes: [alpha, bravo, charlie]}
 pools: []
 

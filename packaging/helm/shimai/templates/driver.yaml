@@ -47,7 +47,7 @@ spec:
             - --ignore-node-loss
             {{- end }}
             {{- if not .Values.daemon.enabled }}
-            - --keep-addresses
+            - --host-daemon
             {{- end }}
             {{- with int .Values.removeDeletedNodesAfterSeconds }}
             - --remove-deleted-nodes-after={{ . }}
