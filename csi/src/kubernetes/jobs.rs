@@ -30,6 +30,7 @@ pub(super) struct Job {
     key: String,
     revision: u64,
     interval: Duration,
+    is_urgent: bool,
     object: ObjectReference,
     failure_reason: &'static str,
     work: BoxFuture<'static, Result<(), Error>>,
@@ -43,7 +44,7 @@ impl Job {
         work: impl Future<Output = Result<(), Error>> + Send + 'static,
     ) -> Self {
         let key = format!("{failure_reason} {:?} {:?}", object.name, object.uid);
-        Self { key, revision: 0, interval: REPEAT_DELAY, object, failure_reason, work: work.boxed() }
+        Self { key, revision: 0, interval: REPEAT_DELAY, is_urgent: false, object, failure_reason, work: work.boxed() }
     }
 
     /// A job that only reports a lasting condition.
@@ -78,13 +79,18 @@ impl Job {
         Self { interval, ..self }
     }
 
-    /// Returns the key, and after a success the pause.
+    /// Uses that pause after a failure too, for a job on which an outage depends.
+    pub(super) fn without_back_off(self) -> Self {
+        Self { is_urgent: true, ..self }
+    }
+
+    /// Returns the key, and the pause unless the job backs off.
     async fn run(self, context: Arc<Context>) -> (String, Option<Duration>) {
         let Err(error) = self.work.await else { return (self.key, Some(self.interval)) };
         if !error.is_conflict() {
             context.warn(&self.object, self.failure_reason, &error.to_string()).await;
         }
-        (self.key, None)
+        (self.key, (self.is_urgent && !error.is_conflict()).then_some(self.interval))
     }
 }
 

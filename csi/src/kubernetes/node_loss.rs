@@ -123,7 +123,10 @@ pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> 
     let lost = cluster.members.iter().filter(|member| is_lost(member) && !context.options.ignore_node_loss);
     let job = |node: &Node| {
         let work = move_pods(Arc::clone(context), node.name_any(), bindings.clone());
-        Job::new(node.object_ref(&()), "PodMoveFailed", work).depends_on(bindings.storage.version).every(POLL_INTERVAL)
+        Job::new(node.object_ref(&()), "PodMoveFailed", work)
+            .depends_on(bindings.storage.version)
+            .every(POLL_INTERVAL)
+            .without_back_off()
     };
     Some(lost.filter_map(|member| nodes.get(&member.name)).map(job).collect())
 }
