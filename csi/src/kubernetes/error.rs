@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 pub enum Error {
     #[error("cannot read the pod's service account: {0}")]
     ServiceAccount(#[from] kube::config::InClusterError),
-    #[error("a request to the API server has failed: {0}")]
+    #[error("a request to the API server has failed: {}", first_cause(.0))]
     Kubernetes(Box<kube::Error>),
     #[error("cannot decode an object: {0}")]
     Decode(#[from] serde_json::Error),
@@ -57,6 +57,8 @@ pub enum Error {
     Size(String),
     #[error("the volume is not deleted, because the {0} {1} refers to it")]
     Referenced(&'static str, String),
+    #[error("the volume is deleted when the kubelet on {0} has unmounted it")]
+    StillMounted(String),
 }
 
 impl Error {
@@ -79,6 +81,12 @@ impl From<kube::Error> for Error {
 
 pub(super) fn http_status(error: &kube::Error) -> Option<u16> {
     if let kube::Error::Api(status) = error { Some(status.code) } else { None }
+}
+
+/// kube's own message leaves out the cause, such as a refused connection.
+fn first_cause(error: &kube::Error) -> String {
+    let causes = std::iter::successors(Some::<&dyn std::error::Error>(error), |error| (*error).source());
+    causes.last().unwrap_or(error).to_string()
 }
 
 fn with_next_command(error: &ApiError) -> String {

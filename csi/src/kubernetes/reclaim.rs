@@ -20,7 +20,7 @@ use super::objects::{
 };
 use super::origin::{Origin, PROVISIONED_BY, UID_LABEL, VOLUME_FINALIZER};
 use super::{Error, provision};
-use crate::names::DRIVER;
+use crate::names::{DRIVER, OWNER};
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 enum Step<'a> {
@@ -100,6 +100,17 @@ async fn reclaim(
         None => return Ok(()),
         Some(Step::Delete(name)) => {
             check_unreferenced(&volume, &claims, &volumes)?;
+            if let Some(attachment) = context
+                .driver
+                .daemon()
+                .cluster()
+                .await?
+                .attachments
+                .remove(name)
+                .filter(|it| it.owner.as_deref() == Some(OWNER))
+            {
+                return Err(Error::StillMounted(attachment.node));
+            }
             context.driver.delete_volume(name).await?;
             tracing::info!("deleted {name}, because its PersistentVolume was released");
             delete(&api, &volume, None).await?;
