@@ -171,6 +171,9 @@ impl Simulation {
         if sentence.contains("gives up its disk") {
             self.on_disk_lost(host);
         }
+        // A failed write of the whole log can leave no valid record.
+        self.ledger.may_resync_all |=
+            self.hosts[host].excuses.has_lost_disk && sentence.contains("activity log is unusable");
         if sentence.starts_with("volume 0: disk:") && sentence.ends_with("-> Inconsistent") {
             if sentence.contains("Attaching") {
                 self.hosts[host].undo.on_attached_inconsistent();
