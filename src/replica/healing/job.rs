@@ -222,6 +222,7 @@ impl Job {
         self.id = shared.next_id();
         let (mut local, mut awaited) = (LocalFixes::default(), Vec::new());
         for copy in all {
+            mark_healed_in_checkpoints(cx, blocks.clone(), copy);
             let fixes = if subject.place() == Some(copy.place) {
                 self.resolve_subject(cx, blocks.clone(), copy, all)
             } else if matches!(subject, Subject::Read(_)) {
@@ -278,5 +279,14 @@ impl Job {
             (Task::Scrub { .. }, _) if cx.facts.is_only_copy() => Some(Remedy::Adopt),
             _ => None,
         }
+    }
+}
+
+/// Makes this node's next incremental backup include the blocks that healing changes on `copy`, because the last backup
+/// may have read them there.
+fn mark_healed_in_checkpoints(cx: &mut Context<'_>, blocks: Range<u64>, copy: &Judged) {
+    for (block, _) in blocks.zip(&copy.decisions).filter(|(_, decision)| matches!(decision, Decision::Heal(_))) {
+        let range = cx.sectors_of(&(block..block + 1));
+        cx.disk.mark_in_checkpoints(range);
     }
 }

@@ -51,6 +51,10 @@ impl Served {
         wants_data: bool,
     ) -> Option<Self> {
         let range = cx.sectors_of(&blocks)?;
+        if wants_data {
+            // The last backup may have read the copy that this data corrects.
+            cx.disk.mark_in_checkpoints(Some(range));
+        }
         // This kind waits for nothing that waits for the peer.
         let (held, _) = cx.locks.hold(range, Kind::PeerRead, Owner::Healing);
         let work = Work::Ask { held, wants_data, was_current: Vec::new() };

@@ -326,6 +326,16 @@ fn invariants_hold_with_any_mix_of_copies() {
     run_seeds("any_mix_of_copies", Profile::mixed_or_rounds, &coverage);
 }
 
+/// After a power loss, a diskless Primary fetches a checkpoint, heals the copy that it came from, and passes it on.
+#[test]
+fn block_healed_on_one_copy_is_marked_in_the_checkpoints_of_the_other() {
+    let seed = 36_652;
+    let profile =
+        Profile { has_automatic_resync: crate::automatic_resync::is_drawn(seed), ..Profile::mixed_or_rounds(seed) };
+    let outcome = run(profile.with_drawn_checksums(), false);
+    assert!(outcome.failure.is_none(), "{:?}", outcome.failure);
+}
+
 #[test]
 fn multi_copy_simulation_is_deterministic() {
     for seed in 1..=SEEDS.div_ceil(10) {
