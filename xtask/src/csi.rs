@@ -60,7 +60,6 @@ pub(crate) fn full(scope: &Scope, run_tests: RunTests<'_>) -> Result<()> {
     let scenarios = on_kubernetes(&["--skip=benchmarks::"], run_tests);
     if scope.filter.is_empty() {
         packages::install_for(|step| step == "cluster")?;
-        run(Command::new("tests/tools/fetch-ecosystem").arg("target"))?;
         run_tests(cargo_release(&["--test=cluster", "--", "--test-threads=1", DEVICE_TESTS]))?;
     }
     scenarios
