@@ -1,5 +1,6 @@
 //! NodeGetVolumeStats, and the list of failed mounts.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::statvfs;
@@ -79,13 +80,30 @@ impl Driver {
     /// The record of a volume that is staged or published at a path, and that path as the record spells it.
     pub(super) async fn find_at(&self, volume: &str, text: &str) -> Result<(Record, PathBuf), Status> {
         let path = mounts::resolve(Path::new(text)).await?;
-        if let Some(record) = self.records().load(volume).await?.filter(|it| it.attachment_at(&path).is_some())
+        if let Some(record) = self.records().load(volume).await?
+            && let Some(path) = recorded_path(&record, path).await
             && (record.is_block && path == record.staging_path || mounts::at(&path).await?.is_some())
         {
             return Ok((record, path));
         }
         Err(Status::not_found(format!("{volume} is neither staged nor published at {}", quoted(text))))
     }
+}
+
+/// The path if the record has it, or else the target that is the same device node.
+///
+/// The kubelet asks for the statistics of a raw volume at its own bind mount of the target.
+async fn recorded_path(record: &Record, path: PathBuf) -> Option<PathBuf> {
+    if record.attachment_at(&path).is_some() {
+        return Some(path);
+    }
+    let targets: Vec<_> = record.is_block.then(|| record.targets.keys().cloned().collect())?;
+    let found = on_path("examine", &path, move |path| {
+        let inode = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino()));
+        let wanted = inode(path)?;
+        Ok(targets.into_iter().find(|target| inode(target).is_ok_and(|it| it == wanted)))
+    });
+    found.await.ok()?
 }
 
 async fn file_system_usage(path: &Path) -> Result<Vec<VolumeUsage>, HostError> {
