@@ -27,7 +27,7 @@ pub(in crate::replica) struct VolumeGenerations {
     /// True if writes reached only the peer while the local disk was absent or failing. That disk is outdated until a
     /// handshake compares it.
     pub(in crate::replica) disk_missed_writes: bool,
-    /// The generation at the attach, unless the disk had begun it alone, or has had an error since. A peer that has it
+    /// The generation at a Secondary's attach, unless the disk had begun it alone, or has had an error since. A peer that has it
     /// had every flushed write when the checksums of this disk became hints.
     pub(in crate::replica) shared_at_attach: Option<GenerationId>,
 }

@@ -3,7 +3,7 @@
 use crate::control::causes::DetachCause;
 use crate::model::ids::{CommandId, HandlerId};
 use crate::model::member::Incarnation;
-use crate::model::state::{ConnectionState, DiskState};
+use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::ChecksumDriver;
 use crate::replica::Resource;
 use crate::replica::admin::refusal::Refusal;
@@ -164,7 +164,8 @@ impl Resource {
         if let Err(refusal) = self.check_attached_disk(volume, from_metadata) {
             return self.run_backing(volume, |backing, cx| backing.fail_attach(cx, command, refusal));
         }
-        let own = self.sole_peer().and_then(|peer| self.own_tuple(volume, peer));
+        // A Primary's clients have seen no crash, and rely on their unflushed writes too.
+        let own = self.sole_peer().filter(|_| self.role != Role::Primary).and_then(|peer| self.own_tuple(volume, peer));
         self.volumes[volume].generations.shared_at_attach =
             own.filter(|own| own.bitmap.is_none() && from_metadata > DiskState::Inconsistent).map(|own| own.current);
         self.announce_attached_disk(volume, from_metadata);
