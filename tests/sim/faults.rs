@@ -4,7 +4,7 @@
 //! Requests and handshakes take milliseconds, so a randomly timed fault seldom hits one. Applications therefore send
 //! requests just before each fault, and half of the runs use triggered faults.
 
-use shimai::model::state::Role;
+use shimai::model::state::{DiskState, Role};
 use shimai::replica::event::Command;
 
 use crate::contents::Contents;
@@ -127,6 +127,9 @@ impl Simulation {
         let was_up = self.is_up(node);
         self.note(|| format!("{}: loses power", name(node)));
         self.invariants.losses += 1;
+        let rewrites_log =
+            |it| self.facts(node, it).is_some_and(|it| matches!(it.disk, DiskState::Attaching | DiskState::Failed));
+        self.invariants.may_have_torn_log[node] |= (0..self.volumes()).any(rewrites_log);
         // A surviving Primary keeps the writes that its peer lost. A Primary that restarts may have lost writes that
         // its peer has.
         let serves = |sim: &Self, on| sim.facts(on, 0).is_some_and(|facts| facts.role == Role::Primary);

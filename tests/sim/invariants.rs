@@ -66,6 +66,8 @@ pub(crate) struct InvariantState {
     /// By volume: a full resync was legitimate, because a copy was discarded, changes were not tracked, or the copies
     /// never matched. Bits that it cleared may return after a crash, because they reach the disk later.
     pub(crate) full_sync_was_due: Vec<bool>,
+    /// By node, whether it has lost power during an attach or a detach, which rewrite the whole activity log.
+    pub(crate) may_have_torn_log: [bool; 2],
     /// By volume and node: the node is the target of a resync of only the space that a resize has added.
     pub(crate) receives_added_space: Vec<[bool; 2]>,
     /// The number of disk attaches, by node.
@@ -102,6 +104,7 @@ impl InvariantState {
             unflushed: vec![<[BTreeMap<u64, u64>; 2]>::default(); volumes],
             forced: false,
             crashes: 0,
+            may_have_torn_log: [false; 2],
             full_sync_was_due: vec![!starts_in_sync; volumes],
             receives_added_space: vec![[false; 2]; volumes],
             attaches: [0; 2],
@@ -452,14 +455,13 @@ impl Simulation {
                 _ => false,
             })
         };
-        // Protocols A and B have acknowledged such a write while a snapshot holds it back, or its checksum region opens.
+        // Such a write may wait for its checksum region. Protocols A and B acknowledge it while a snapshot holds it back.
         let was_held = || {
             let DiskOperation::Write { payload, .. } = operation else { return false };
             let SectorValue::Write(id) = decode_sector(start, payload.get(..SECTOR as usize)) else { return false };
             let until = self.invariants.in_sync_until[volume][node];
-            self.excuse_asynchronous()
-                && (self.profile.checksums.is_some()
-                    || self.nodes[node].stores.stores.keys().any(|(of, _)| *of == volume))
+            (self.profile.checksums.is_some()
+                || self.excuse_asynchronous() && self.nodes[node].stores.stores.keys().any(|(of, _)| *of == volume))
                 && self.oracle.record(id).is_some_and(|record| record.span == (start, end) && record.submitted <= until)
         };
         let is_in_order =

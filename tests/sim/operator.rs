@@ -682,6 +682,12 @@ impl Simulation {
 
     fn may_promote(&mut self, node: usize) -> bool {
         let Some(facts) = self.facts(node, 0).filter(|_| self.operator.restored != Some(node)) else { return false };
+        // The rounds of damage expect no split brain, and a node with a half-open connection may have missed writes.
+        let is_half_open = facts.is_connected() && !self.facts(1 - node, 0).is_some_and(|it| it.is_connected());
+        if is_half_open && self.profile.checksums.is_some_and(|it| matches!(it.mode, crate::checksums::Mode::Rounds(_)))
+        {
+            return false;
+        }
         if facts.is_connected() {
             return facts.disk == DiskState::UpToDate || facts.peer_disk == DiskState::UpToDate;
         }

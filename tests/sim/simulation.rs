@@ -641,6 +641,9 @@ impl Simulation {
             }
             Action::Log { level, sentence: message } => {
                 self.invariants.has_warned[node] |= message.ends_with("an acknowledged write may be lost");
+                if self.invariants.may_have_torn_log[node] && message.contains("activity log is unusable") {
+                    self.invariants.full_sync_was_due.fill(true);
+                }
                 self.note(|| format!("{}: [{level:?}] {message}", name(node)));
             }
         }

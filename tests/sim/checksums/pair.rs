@@ -1,6 +1,7 @@
 //! The profiles of a pair with checksums, and the driver's access to its simulator.
 
 use shimai::metadata::layout::Placement;
+use shimai::model::state::DiskState;
 use shimai::model::time::Instant;
 use shimai::replica::action::Action;
 use shimai::replica::event::Command;
@@ -119,6 +120,10 @@ impl Copies for Simulation {
     }
 
     fn separate(&mut self, host: usize, duration: u64) {
+        // A Primary without data would fail every request.
+        if self.facts(1 - host, 0).is_some_and(|it| it.disk < DiskState::Inconsistent) {
+            return;
+        }
         // This operator is slower than the cluster manager to promote a lone node.
         self.operator.disconnected(host, self.now + 2 * duration);
         self.command(host, Command::Disconnect { force: true });
@@ -149,10 +154,11 @@ impl Copies for Simulation {
     }
 }
 
-/// Among them are a hint that undoes an unflushed write, added space that stays marked, and a scrub with protocol 96.
+/// Among them are a hint that undoes an unflushed write, added space that stays marked, a scrub with protocol 96, and a
+/// Primary that attaches its disk again while its peer is down.
 #[test]
 fn invariants_hold_for_seeds_with_rare_checksum_situations() {
-    for seed in crate::runner::sample([4308, 5237, 6967, 14_101, 18_934]) {
+    for seed in crate::runner::sample([4308, 5237, 6967, 14_101, 18_934, 54_948, 55_131, 63_968, 72_991]) {
         let failure = crate::runner::run(Profile::any(seed), false).failure;
         assert!(failure.is_none(), "seed {seed}: {failure:?}");
     }
