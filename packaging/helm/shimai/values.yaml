@@ -12,6 +12,8 @@ runDir: /run/shimai
 kubeletDir: /var/lib/kubelet
 
 # The nodes that become members. A pod with a shimai volume can run only on these, so give it the same selector.
+# Each member can get copies in the pool `default`, also a control-plane node; a pool with `nodes` limits that.
+# A daemon stops at once when its node no longer matches, so run `shimai node evacuate` first.
 nodeSelector: {}
 tolerations:
   - operator: Exists

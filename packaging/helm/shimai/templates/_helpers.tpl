@@ -63,3 +63,21 @@ startupProbe:
   timeoutSeconds: 10
   failureThreshold: 100000000
 {{- end }}
+
+{{/* Refuses an upgrade that would hide a directory from the daemons, as one without the earlier values does. */}}
+{{- define "shimai.checkDirectories" -}}
+{{- $running := lookup "apps/v1" "DaemonSet" .Release.Namespace "shimai-daemon" }}
+{{- $accepted := dig "metadata" "annotations" "csi.shimai/unused-directories" "" $running | splitList "," }}
+{{- range .Values.pools }}
+{{- $accepted = append $accepted .directory }}
+{{- end }}
+{{- range dig "spec" "template" "spec" "volumes" list $running }}
+{{- $path := dig "hostPath" "path" "" . }}
+{{- if and (has .name (list "state" "run")) (ne $path (get $.Values (print .name "Dir"))) }}
+{{- fail (printf "the daemons use %s; set %sDir to that directory" $path .name) }}
+{{- else if and (hasPrefix "pool-" .name) (not (has $path $accepted)) }}
+{{- $command := printf "kubectl -n %s annotate --overwrite daemonset shimai-daemon csi.shimai/unused-directories=%s" $.Release.Namespace $path }}
+{{- fail (printf "the daemons would lose the pool in %s; keep it in `pools`, or run `shimai pool delete` and `%s`" $path $command) }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -2,11 +2,7 @@
 {{- if ((.Values.daemon.resources).limits).cpu }}
 {{- fail "a throttled daemon loses its leases; remove daemon.resources.limits.cpu" }}
 {{- end }}
-{{- range lookup "apps/v1" "DaemonSet" .Release.Namespace "shimai-daemon" | dig "spec" "template" "spec" "volumes" list }}
-{{- if and (eq .name "state") (ne .hostPath.path $.Values.stateDir) }}
-{{- fail (printf "the nodes have their data in %s; set stateDir to that directory" .hostPath.path) }}
-{{- end }}
-{{- end }}
+{{- include "shimai.checkDirectories" . }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

@@ -1,4 +1,5 @@
-{{- if and .Values.pullBeforeUpgrade .Values.daemon.enabled .Release.IsUpgrade }}
+{{- /* Tools that only render the chart would also run these hooks at the installation, before the service account exists. */}}
+{{- if and .Values.pullBeforeUpgrade .Values.daemon.enabled (or .Release.IsUpgrade (lookup "v1" "Namespace" "" "kube-system")) }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -6,7 +7,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{ include "shimai.labels" "image" }}
   annotations:
-    helm.sh/hook: pre-upgrade
+    helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
 spec:
   selector:
@@ -26,7 +27,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{ include "shimai.labels" "wait-for-image" }}
   annotations:
-    helm.sh/hook: pre-upgrade
+    helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-weight: "1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
 spec:
