@@ -31,9 +31,14 @@ const OVERRIDE: &str = "csi.shimai/drain";
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Obstacle {
-    #[error("the volume {0} would have fewer current copies than its minimum")]
+    #[error(
+        "the volume {0} would have fewer current copies than its minimum; uncordon the other nodes and let them resync"
+    )]
     Minimum(String),
-    #[error("the shimai cluster would lose its quorum")]
+    /// Moving the copy would not help, because the node affinity of a PersistentVolume cannot change.
+    #[error("it has the only copy of the volume {0}; replace its claim with a clone on another node")]
+    OnlyCopy(String),
+    #[error("the shimai cluster would lose its quorum; uncordon or start the other nodes")]
     Quorum,
 }
 
@@ -58,7 +63,11 @@ fn obstacle(cluster: &ClusterView, storage: &StorageView, released: &BTreeSet<&s
     });
     let voters: Vec<_> = cluster.members.iter().filter(|it| it.is_voter).map(|it| it.name.as_str()).collect();
     let loses_quorum = voters.contains(&node) && 2 * voters.iter().filter(|name| stays(name)).count() <= voters.len();
-    short.map(|volume| Obstacle::Minimum(volume.name.clone())).or(loses_quorum.then_some(Obstacle::Quorum))
+    match short {
+        Some(volume) if volume.copies.len() == 1 => Some(Obstacle::OnlyCopy(volume.name.clone())),
+        Some(volume) => Some(Obstacle::Minimum(volume.name.clone())),
+        None => loses_quorum.then_some(Obstacle::Quorum),
+    }
 }
 
 fn plan<'a>(cluster: &'a ClusterView, storage: &StorageView, nodes: &Objects<Node>, recorded: &'a str) -> Plan<'a> {
@@ -113,8 +122,8 @@ pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> 
     }
     for (name, obstacle) in plan.blocked {
         let message = format!(
-            "{name} cannot be drained yet, because {obstacle}; uncordon the other nodes and wait for their resync, run \
-             `shimai node evacuate {name}`, or accept an outage with `kubectl annotate node {name} {OVERRIDE}=allow`"
+            "{name} cannot be drained yet, because {obstacle}, or accept an outage with \
+             `kubectl annotate node {name} {OVERRIDE}=allow`"
         );
         jobs.push(Job::warning(context, nodes[name].object_ref(&()), "DrainBlocked", message));
     }

@@ -128,7 +128,17 @@ pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> 
             .every(POLL_INTERVAL)
             .without_back_off()
     };
-    Some(lost.filter_map(|member| nodes.get(&member.name)).map(job).collect())
+    let mut jobs: Vec<_> = lost.filter_map(|member| nodes.get(&member.name)).map(job).collect();
+    // A removed member has no driver that would end its taint.
+    for (name, node) in nodes.iter().filter(|(name, node)| is_tainted(node) && member(&cluster, name).is_none()) {
+        let (context, name) = (Arc::clone(context), name.clone());
+        jobs.push(Job::new(
+            node.object_ref(&()),
+            "UntaintFailed",
+            async move { set_taint(&context, &name, false).await },
+        ));
+    }
+    Some(jobs)
 }
 
 async fn move_pods(context: Arc<Context>, node: String, bindings: Bindings) -> Result<(), Error> {
