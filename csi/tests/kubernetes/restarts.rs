@@ -51,10 +51,18 @@ fn pod_whose_device_has_failed_is_restarted() {
 fn upgrade_replaces_all_daemons_under_load_and_adds_a_pool() {
     scenario(|| {
         let writer = Writer::start("data", "shimai", "alpha");
+        kubectl("annotate --namespace=shimai daemonset shimai-daemon csi.shimai/unused-directories-");
         lab::upgrade("--set pools[0].name=fast,pools[0].directory=/var/lib/shimai/pools/fast,pools[0].thin=true");
         writer.assert_nothing_lost();
         apply(&[new_class("fast", json!({ "pool": "fast" }))]);
         Writer::start("fast", "fast", "bravo").assert_undisturbed();
         assert_eq!(daemons::volume(&bound_volume("fast")).pool, "fast");
+
+        let without_pool =
+            ["helm", "--namespace=shimai", "upgrade", "shimai", "target/dist/shimai-chart.tgz", "--reset-values"];
+        let refusal = lab::machines::try_cluster(&without_pool, "").unwrap_err();
+        assert!(refusal.to_string().contains("would lose the pool"), "{refusal}");
+        let annotation = "csi.shimai/unused-directories=/var/lib/shimai/pools/fast";
+        kubectl(&format!("annotate --namespace=shimai daemonset shimai-daemon {annotation}"));
     });
 }
