@@ -37,10 +37,10 @@ impl Driver {
         Ok(cluster.attachments.into_iter().filter_map(|(volume, it)| Some((volume, self.own(it)?))).collect())
     }
 
-    /// Attaches a volume unless it is attached. Also returns whether it awaits its file system.
+    /// Attaches a volume unless it is attached. Also returns the volume's id if it awaits its file system.
     ///
     /// It tries again until `deadline`, because the kubelet's own pauses between attempts grow to minutes.
-    pub(super) async fn attach(&self, volume: &str, deadline: Instant) -> Result<(Attachment, bool), Status> {
+    pub(super) async fn attach(&self, volume: &str, deadline: Instant) -> Result<(Attachment, Option<Id>), Status> {
         let request = build!(AttachVolume { volume: volume.into(), owner: Some(OWNER.into()) });
         let may_pass = [ErrorKind::InUse, ErrorKind::Busy, ErrorKind::NoQuorum, ErrorKind::Unavailable];
         let change = loop {
@@ -51,7 +51,8 @@ impl Driver {
                 result => break result.map_err(status)?,
             }
         };
-        let attached = change.volume.and_then(|it| Some((self.own(it.attachment?)?, it.awaits_format)));
+        let attached =
+            change.volume.and_then(|it| Some((self.own(it.attachment?)?, it.id.filter(|_| it.awaits_format))));
         attached.ok_or_else(|| Status::aborted(format!("the new attachment of {volume} has ended; try again")))
     }
 

@@ -5,11 +5,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use nix::sys::stat::{major, minor};
+use shimai_api::Id;
 use tokio::process::Command;
 
 use super::device::Device;
 use super::host::{HostError, on_path, run};
-use crate::names::fingerprint;
 use crate::request::FileSystem;
 
 /// The exit code of blkid for a device without a signature, and for one that cannot be read.
@@ -24,14 +24,14 @@ pub(super) struct Signature {
 
 impl Signature {
     /// Whether the driver has created it for this volume. That distinguishes an interrupted mkfs from data that was copied in.
-    pub(super) fn was_created_for(&self, volume: &str) -> bool {
+    pub(super) fn was_created_for(&self, volume: Id) -> bool {
         self.label == Some(label(volume))
     }
 }
 
-/// XFS allows 12 bytes.
-fn label(volume: &str) -> String {
-    format!("csi-{:.8}", fingerprint(volume))
+/// It has the volume's id, because an earlier volume may have had the same name. XFS allows 12 bytes.
+fn label(volume: Id) -> String {
+    format!("csi-{:08x}", volume.0 >> 32)
 }
 
 pub(super) async fn probe(device: &Device) -> Result<Option<Signature>, HostError> {
@@ -45,7 +45,7 @@ pub(super) async fn probe(device: &Device) -> Result<Option<Signature>, HostErro
 }
 
 /// Creates a file system, and makes it durable.
-pub(super) async fn create(device: &Device, kind: FileSystem, volume: &str) -> Result<(), HostError> {
+pub(super) async fn create(device: &Device, kind: FileSystem, volume: Id) -> Result<(), HostError> {
     // The volume may grow a lot, and its next device may have larger sectors. A new volume has nothing to discard.
     let (program, options): (_, &[_]) = match kind {
         FileSystem::Ext4 => ("mkfs.ext4", &["-F", "-T", "default", "-b", "4096", "-m", "0", "-E", "nodiscard"]),

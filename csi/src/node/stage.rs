@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use shimai_api::Id;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
@@ -104,12 +105,12 @@ impl Staging<'_> {
                 None => driver.unmount_staged(volume, path).await?,
             }
         }
-        let (attachment, awaits_format) = driver.attach(volume, deadline).await?;
+        let (attachment, unformatted) = driver.attach(volume, deadline).await?;
         crash_point("stage:attached");
         let mut record = self.new_record(&attachment);
         // The targets of an earlier attachment stay failed until they are unpublished.
         record.targets.extend(earlier.iter().flat_map(|it| it.targets.clone()));
-        match self.set_up(&attachment, awaits_format, &record).await {
+        match self.set_up(&attachment, unformatted, &record).await {
             Ok(()) => Ok((record, attachment)),
             Err(error) => Err(self.undo(error, earlier.is_some()).await),
         }
@@ -158,11 +159,11 @@ impl Staging<'_> {
         if is_same { Ok(()) } else { Err(Status::already_exists(message)) }
     }
 
-    async fn set_up(&self, attachment: &Attachment, awaits_format: bool, record: &Record) -> Result<(), Status> {
+    async fn set_up(&self, attachment: &Attachment, unformatted: Option<Id>, record: &Record) -> Result<(), Status> {
         let device = Device::open(&attachment.link).await?;
         let steps = async {
-            if awaits_format {
-                self.format(&device).await?;
+            if let Some(id) = unformatted {
+                self.format(&device, id).await?;
                 crash_point("stage:formatted");
                 self.driver.forbid_formatting(self.volume, attachment.id).await?;
             }
@@ -175,11 +176,11 @@ impl Staging<'_> {
         result
     }
 
-    async fn format(&self, device: &Device) -> Result<(), Status> {
+    async fn format(&self, device: &Device, volume: Id) -> Result<(), Status> {
         if let Access::Mount { kind, .. } = self.access
-            && file_system::probe(device).await?.is_none_or(|it| it.was_created_for(self.volume))
+            && file_system::probe(device).await?.is_none_or(|it| it.was_created_for(volume))
         {
-            file_system::create(device, kind.unwrap_or_default(), self.volume).await?;
+            file_system::create(device, kind.unwrap_or_default(), volume).await?;
         }
         Ok(())
     }

@@ -111,7 +111,7 @@ async fn raw_device_grows_and_keeps_its_number_after_a_failure() {
 #[tokio::test]
 async fn volume_that_may_have_data_is_never_formatted() {
     let (_switch, [machine]) = cluster().await;
-    for volume in ["damaged", "raw", "copied"] {
+    for volume in ["damaged", "raw"] {
         machine.create(new_volume(volume, "ext4", 1)).await.unwrap();
     }
     machine.mount("damaged", "ext4").await.unwrap();
@@ -120,17 +120,21 @@ async fn volume_that_may_have_data_is_never_formatted() {
     assert_refused(machine.stage("damaged", "xfs").await, Code::FailedPrecondition, "contains ext4, not xfs");
     machine.mount("raw", "block").await.unwrap();
     machine.unmount("raw").await.unwrap();
-    machine.sh(
-        "shimai volume create manual --size 16M --copies 1; shimai volume attach damaged; shimai volume attach copied
-         dd if=/dev/shimai/damaged of=/dev/shimai/copied bs=64k conv=sparse,fsync; wipefs -a /dev/shimai/damaged
-         shimai volume detach damaged; shimai volume detach copied",
-    );
+    machine.sh("shimai volume create manual --size 16M --copies 1; shimai volume attach damaged
+         dd if=/dev/shimai/damaged of=/srv/image bs=64k conv=sparse,fsync; wipefs -a /dev/shimai/damaged
+         shimai volume detach damaged");
     for volume in ["damaged", "raw", "manual"] {
         assert_refused(machine.stage(volume, "ext4").await, Code::FailedPrecondition, "may have data");
     }
     machine.assert_released().await;
-    machine.mount("copied", "ext4").await.unwrap();
-    assert_eq!(machine.sh("cat /srv/copied/file"), "precious");
+
+    // An operator restores the image into a new volume of the same name.
+    machine.delete("damaged").await.unwrap();
+    machine.create(new_volume("damaged", "ext4", 1)).await.unwrap();
+    machine.sh("shimai volume attach damaged; dd if=/srv/image of=/dev/shimai/damaged bs=64k conv=sparse,fsync");
+    machine.sh("shimai volume detach damaged");
+    machine.mount("damaged", "ext4").await.unwrap();
+    assert_eq!(machine.sh("cat /srv/damaged/file"), "precious");
 }
 
 #[tokio::test]
