@@ -21,6 +21,10 @@ const SKIP_DISASTER_DATABASE: &str = "--skip=disaster_database::";
 pub(crate) const SKIP_REPORTS: &str = "--skip=reports::";
 pub(crate) const SKIP_LARGE_CONFIGURATIONS: &str = "--skip=large_configurations::";
 const SKIP_COPY_TORTURE: &str = "--skip=torture::three_copies::";
+const SKIP_POD_PROMOTIONS: &str = "--skip=pod_restarts::promotions_";
+
+/// Each of these emulates a machine for four minutes. `full kubernetes` runs them.
+const SKIP_POD_DEVICES: &str = "--skip=survive_a_pod_restart";
 
 /// These need the whole machine for minutes. `full saturation` and `bench stalls` run them.
 pub(crate) const SKIP_SATURATION: &str = "--skip=saturation::";
@@ -86,6 +90,8 @@ pub(crate) const CLUSTER: Suite = Suite {
         SKIP_REPORTS,
         SKIP_LARGE_CONFIGURATIONS,
         SKIP_COPY_TORTURE,
+        SKIP_POD_PROMOTIONS,
+        SKIP_POD_DEVICES,
         SKIP_SATURATION,
         SKIP_STALL_TIMES,
     ],
@@ -125,6 +131,7 @@ pub(crate) const CLUSTER_ALONE: &[&str] = &[
     "reports::",
     "large_configurations::",
     "torture::three_copies::",
+    "pod_restarts::promotions_",
 ];
 
 impl Suite {
