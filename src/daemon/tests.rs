@@ -23,6 +23,7 @@ use crate::daemon::{host, resources};
 use crate::engine::offline::{MetadataLocation, NewMetadata, create_md};
 use crate::io::block_file::{BlockFile, Mode};
 use crate::io::task::spawn;
+use crate::io::watched::Watched;
 use crate::metadata::layout::{Format, Placement};
 
 const DISK_BYTES: u64 = 16 << 20;
@@ -253,7 +254,7 @@ async fn shutdown_continues_after_its_request_times_out() {
     request.options.timeout_ms = Some(1);
     let abandoned = fixture.request(request).await;
     assert_eq!(abandoned.exit(), 20, "shutdown has not begun yet: {abandoned:?}");
-    assert_eq!(*fixture.node.shutdown_phase.borrow(), ShutdownPhase::Started);
+    assert_eq!(fixture.node.shutdown_phase.current(), ShutdownPhase::Started);
     assert_eq!(
         fixture.ok(Verb::Status, "data").await.status().len(),
         1,

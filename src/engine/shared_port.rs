@@ -31,6 +31,7 @@ use super::nbd::server::RESERVED_PERCENT;
 use crate::io::descriptor_limit::percent_in_use;
 use crate::io::task::spawn;
 use crate::io::tcp::{self, StreamOptions};
+use crate::io::watched::Watched;
 use crate::nbd::terms::Suffix;
 use crate::nbd::wire::{OptionHeader, OptionKind};
 use crate::nbd::{Export, ExportLookup, Limits, Output, Session};
@@ -145,7 +146,7 @@ async fn negotiate(mut stream: TcpStream, origin: Origin, tls: Option<NbdTls>, s
     if let NegotiationEnd::Open(source, option) = negotiation.handle_options(&mut stream).await? {
         return negotiation.hand_over(&source, stream, None, option);
     }
-    let config = tls.ok_or(io::ErrorKind::Unsupported)?.config.borrow().clone();
+    let config = tls.ok_or(io::ErrorKind::Unsupported)?.config.current();
     let mut stream = TlsAcceptor::from(config).accept(stream).await?;
     negotiation.certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
     // Nothing that was agreed in plain text counts behind STARTTLS.

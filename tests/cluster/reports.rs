@@ -100,6 +100,20 @@ fn storage_events_reach_every_timeline_and_alert_once() {
 }
 
 #[test]
+fn status_replies_while_log_entries_are_applied() {
+    let lab = Lab::new();
+    let node = &lab.nodes[0];
+    std::thread::scope(|scope| {
+        for name in ["rack", "row"] {
+            scope.spawn(move || {
+                (0..100).for_each(|value| drop(node.ok(&["node", "attribute", "alpha", &format!("{name}={value}")])));
+            });
+            scope.spawn(|| (0..100).for_each(|_| assert!(node.ok(&["cluster", "status"]).contains("alpha"))));
+        }
+    });
+}
+
+#[test]
 fn node_without_quorum_shows_only_what_it_knows_of_itself() {
     let mut lab = Lab::unstarted();
     lab.nodes[0].daemon_arguments.extend(["--http-listen".into(), "127.0.0.1:9942".into()]);

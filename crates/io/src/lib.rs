@@ -58,6 +58,7 @@ pub mod unix;
 pub mod veth;
 pub mod wake;
 pub mod watchdog;
+pub mod watched;
 mod zeroing;
 
 // The names that release 0.1.0 used.

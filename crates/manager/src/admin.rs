@@ -33,6 +33,7 @@ use shimai_cluster::state::{ClusterState, Entry, Refusal, Revision};
 use shimai_cluster::voting::VotingChange;
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
+use shimai_io::watched::Watched;
 use shimai_model::error_kind::ErrorKind;
 
 /// The maximum number of attempts to apply a command against concurrent changes.
@@ -161,7 +162,7 @@ impl Manager {
                 return self.change_voting(change).await;
             }
             for _ in 0..ATTEMPTS_MAX {
-                let state = self.consensus.state().borrow().clone();
+                let state = self.consensus.latest();
                 let written = effective::written(&state);
                 let mut change = match commands::read(&written, arguments)? {
                     ParsedCommand::Show(text) => return Ok(AdminReply::new(text, false)),
@@ -258,7 +259,7 @@ impl Manager {
         by: &str,
     ) -> Result<(), AdminError> {
         for _ in 0..ATTEMPTS_MAX {
-            let state = self.consensus.state().borrow().clone();
+            let state = self.consensus.latest();
             let mut configuration = effective::written(&state);
             edit(&mut configuration);
             let change = ConfigurationChange { configuration, ..ConfigurationChange::default() };
@@ -317,7 +318,7 @@ impl Manager {
         by: &str,
         progress: &Progress,
     ) -> Result<AdminOutcome, AdminFailure> {
-        let state = self.consensus.state().borrow().clone();
+        let state = self.consensus.latest();
         let (written, status) = (effective::written(&state), effective::status(&state, true));
         let text_outcome = |text: String| Ok(AdminOutcome::Done(AdminReply::new(text, false)));
         let acted = |text: String| Ok(AdminOutcome::Done(AdminReply::new(text, true)));
@@ -439,7 +440,7 @@ impl Manager {
         }
         let ((state, configuration, plan), missing) = (self.plan(), self.missing());
         let table = commands::node_list(&state, &configuration, &plan, |name| missing.iter().all(|it| it != name));
-        match *self.consensus.has_quorum().borrow() {
+        match self.consensus.has_quorum().current() {
             true => table,
             false => format!("warning: this node has no quorum, so this is the last known state\n{table}"),
         }
@@ -491,10 +492,10 @@ impl Manager {
         }
         self.consensus.dismiss(node).await??;
         let (started_at, mut states) = (clock::now(), self.consensus.state());
-        while states.borrow().members.contains_key(node) && clock::now().since(started_at) < LEAVE_TIMEOUT {
+        while states.current().members.contains_key(node) && clock::now().since(started_at) < LEAVE_TIMEOUT {
             let _ = tokio::time::timeout(LEAVE_TIMEOUT, states.changed()).await;
         }
-        let state = states.borrow();
+        let state = states.current();
         let is = match state.members.contains_key(node) {
             true => "will leave as soon as the other members have quorum without it",
             false => "has left",

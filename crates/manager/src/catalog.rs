@@ -16,6 +16,7 @@ use crate::Boxed;
 use shimai_cluster::catalog::{COPIES_LEVEL, CatalogError, Edit, SAFETY_LEVEL, can_apply, is_online};
 use shimai_cluster::state::{ClusterState, Entry, MemberKind};
 use shimai_io::random::random_u64;
+use shimai_io::watched::Watched;
 use shimai_model::error_kind::ErrorKind;
 
 /// The body of a [`ROLLOUT`] call that a daemon answers with its [`CATALOG_LEVEL`](shimai_cluster::catalog::CATALOG_LEVEL) in
@@ -130,7 +131,7 @@ impl Manager {
     /// that was replayed from the local log.
     #[must_use]
     pub fn current_state(&self) -> Option<Arc<ClusterState>> {
-        let (state, has_quorum) = (self.consensus.latest(), *self.consensus.has_quorum().borrow());
+        let (state, has_quorum) = (self.consensus.latest(), self.consensus.has_quorum().current());
         (has_quorum && state.start_of(self.consensus.node()) == Some(self.consensus.incarnation())).then_some(state)
     }
 

@@ -28,6 +28,7 @@ use shimai_cluster::report::timeline;
 use shimai_cluster::report::timeline::FencingStage;
 use shimai_cluster::state::Entry;
 use shimai_io::clock;
+use shimai_io::watched::Watched;
 use shimai_model::error_kind::ErrorKind;
 
 /// The interval for polling the progress of fencing.
@@ -88,7 +89,7 @@ impl Manager {
             let manual_hint = format!("if you have verified that {node} is off, run `shimai stonith confirm {node}`");
             return Err(AdminError::Unfit(format!("{why}; {manual_hint}")));
         }
-        let state = self.consensus().state().borrow().clone();
+        let state = self.consensus().latest();
         let known = effective::written(&state).nodes.into_iter().find(|known| known.name == node);
         let started_at = clock::now();
         self.fencing.tell(Event::Requested(FenceRequest {
@@ -194,7 +195,7 @@ impl Manager {
     /// Checks that fencing would work, and returns the findings. Any problem makes it an error.
     pub(super) async fn check_fencing(&self) -> Result<Vec<FencingFinding>, AdminFailure> {
         let mut findings = self.fencing.check(&self.nodes()).await;
-        let written = effective::written(&self.consensus().state().borrow());
+        let written = effective::written(&self.consensus().latest());
         let mut problem = |message: String| {
             findings.push(FencingFinding { subject: "cluster".into(), is_good: false, words: message })
         };
@@ -236,7 +237,7 @@ impl Manager {
 
     /// All configured nodes with their attributes.
     fn nodes(&self) -> BTreeMap<String, BTreeMap<String, String>> {
-        let written = effective::written(&self.consensus().state().borrow());
+        let written = effective::written(&self.consensus().latest());
         written.nodes.into_iter().map(|node| (node.name, node.attributes)).collect()
     }
 
@@ -252,7 +253,7 @@ impl Manager {
 
     /// Fails without quorum, because the result could not be committed.
     fn require_quorum(&self) -> Result<(), AdminError> {
-        if *self.consensus().has_quorum().borrow() { Ok(()) } else { Err(AdminError::NoMajority) }
+        if self.consensus().has_quorum().current() { Ok(()) } else { Err(AdminError::NoMajority) }
     }
 }
 

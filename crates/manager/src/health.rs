@@ -15,6 +15,7 @@ use shimai_cluster::report::overview::Overview;
 use shimai_cluster::report::status_text;
 use shimai_cluster::{advice, effective};
 use shimai_io::clock;
+use shimai_io::watched::Watched;
 
 /// The number of warnings in one report for which the command that starts a copy is searched.
 const ADVICE_SEARCHES_MAX: usize = 4;
@@ -29,12 +30,12 @@ impl Manager {
     /// replicated state still counts as current.
     pub(super) fn isolation(&self) -> Option<Isolation> {
         let consensus = self.consensus();
-        if *consensus.has_quorum().borrow() {
+        if consensus.has_quorum().current() {
             return None;
         }
         let age = consensus.majority_heard().map(|at| clock::now().since(at));
         let is_stale = age.is_none_or(|age| age >= self.timing.lease());
-        is_stale.then(|| Isolation::new(consensus.node().to_owned(), self.local_results.borrow().clone(), age))
+        is_stale.then(|| Isolation::new(consensus.node().to_owned(), self.local_results.current(), age))
     }
 
     /// The health of the cluster, as far as the log shows it. Members that can reach each other compute the same.

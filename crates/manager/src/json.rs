@@ -9,6 +9,7 @@ use shimai_cluster::effective;
 use shimai_cluster::report::json::{agent, instance, placement};
 use shimai_cluster::report::{forecast, overview::Overview};
 use shimai_cluster::state::ClusterState;
+use shimai_io::watched::Watched;
 
 impl Manager {
     /// Answers a query with a JSON object. Returns `None`, and does nothing, if the command is no query.
@@ -130,7 +131,7 @@ impl Manager {
         });
         let mut warnings = voting.warnings();
         warnings.extend(self.member_warnings().iter().map(|it| format!("{}: {}", it.subject, it.fact)));
-        let has_quorum = *self.consensus.has_quorum().borrow();
+        let has_quorum = self.consensus.has_quorum().current();
         let mut output = json!({
             "has-quorum": has_quorum, "votes": voting.all(), "votes-needed": voting.needed(),
             "votes-present": voting.votes(|it| it.is_heard), "survives-any-loss": voting.survives_any_loss(),

@@ -11,6 +11,7 @@ use super::member::{MemberRequest, ReplacementRequest, message};
 use shimai_cluster::catalog::is_online;
 use shimai_cluster::controller::{ReplacementStep, RestartStep};
 use shimai_cluster::state::MemberKind;
+use shimai_io::watched::Watched;
 use shimai_model::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -34,7 +35,7 @@ impl Manager {
     #[must_use]
     pub fn has_joined(&self) -> bool {
         let joins = self.consensus.latest().joins_of(self.consensus.node(), self.consensus.incarnation());
-        let has_quorum = *self.consensus.has_quorum().borrow();
+        let has_quorum = self.consensus.has_quorum().current();
         has_quorum && (self.is_arbiter() || joins.is_some())
     }
 

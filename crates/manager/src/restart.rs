@@ -35,7 +35,7 @@ impl Manager {
         by: String,
         progress: Progress,
     ) -> Result<String, AdminError> {
-        let state = self.consensus().state().borrow().clone();
+        let state = self.consensus().latest();
         let written = effective::written(&state);
         if let Some(outer) = effective::disabled(&written, &service) {
             return Err(AdminError::Unfit(format!("{outer} is disabled; `shimai resource enable {outer}` starts it")));
@@ -46,7 +46,7 @@ impl Manager {
         self.commit_change(|it| restart.start(it), &format!("resource restart {service}: starting"), &by).await?;
         stopped?;
         self.wait(&service, node.as_deref(), TargetState::Started, &progress).await?;
-        let written = effective::written(&self.consensus().state().borrow());
+        let written = effective::written(&self.consensus().latest());
         let mut finished = written.clone();
         restart.finish(&mut finished);
         if finished != written {

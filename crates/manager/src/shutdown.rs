@@ -19,6 +19,7 @@ use shimai_cluster::controller::SelfStopOutcome;
 use shimai_cluster::history::{Report, SHUTDOWN_ATTRIBUTE};
 use shimai_cluster::report::overview::LeaderActivity;
 use shimai_cluster::state::{ClusterState, Entry};
+use shimai_io::watched::Watched;
 
 /// The polling interval during a shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -61,7 +62,7 @@ impl Manager {
         // A store failure is published before the loss of quorum that it causes.
         let (is_superseded, failure) = (self.consensus.is_superseded(), self.consensus.store_failure());
         let is_back =
-            async { _ = quorum.wait_for(|has| *has && !*is_superseded.borrow() && failure.borrow().is_none()).await };
+            async { _ = quorum.wait_for(|has| *has && !is_superseded.current() && failure.current().is_none()).await };
         tokio::select! {
             rest = self.prepare_to_exit() => rest == SelfStopOutcome::Empty,
             () = is_back => false,
@@ -110,7 +111,7 @@ impl Manager {
     /// Waits until the cluster has no work in progress. A plan releases a node as soon as its services have stopped,
     /// but a rolling shutdown must not reach the next node during its takeover.
     async fn wait_for_plan(&self) {
-        while *self.consensus.has_quorum().borrow() && self.leader_work().await != LeaderActivity::default() {
+        while self.consensus.has_quorum().current() && self.leader_work().await != LeaderActivity::default() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

@@ -19,6 +19,7 @@ use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_cluster::status::{Status, Timestamp};
 use shimai_cluster::{catalog, differences, effective, schedule, self_stop, why_as_written};
 use shimai_io::clock;
+use shimai_io::watched::Watched;
 use shimai_model::error_kind::ErrorKind;
 use shimai_model::time::Instant;
 
@@ -33,7 +34,7 @@ pub(super) fn now() -> Timestamp {
 impl Manager {
     /// The committed state, the effective configuration, and the plan that the scheduler would produce now.
     pub(super) fn plan(&self) -> (Arc<ClusterState>, Configuration, Plan) {
-        let state = self.consensus().state().borrow().clone();
+        let state = self.consensus().latest();
         let configuration = effective::configuration(&state);
         let plan = schedule(&configuration, &self.scheduler_status(&state, &configuration), now());
         (state, configuration, plan)
@@ -49,8 +50,8 @@ impl Manager {
 
     /// The scheduler's input status, as seen from this member.
     pub(super) fn scheduler_status(&self, state: &ClusterState, configuration: &Configuration) -> Status {
-        let mut status = effective::status(state, *self.consensus().has_quorum().borrow());
-        let leader = self.consensus().leadership().borrow().leader.clone();
+        let mut status = effective::status(state, self.consensus().has_quorum().current());
+        let leader = self.consensus().leadership().current().leader;
         effective::add_cluster_attributes(&mut status, &state.name, leader.as_deref());
         let members = self.consensus().members().into_iter();
         let last_contacts = members.filter_map(|(name, member)| Some((name, member.heard?))).collect();
@@ -71,8 +72,8 @@ impl Manager {
         let arbiters = state.members.iter().filter(|(_, member)| member.kind == MemberKind::Arbiter);
         let heading = status_text::StatusHeader {
             cluster: state.name.clone(),
-            leader: self.consensus().leadership().borrow().leader.clone(),
-            has_quorum: *self.consensus().has_quorum().borrow(),
+            leader: self.consensus().leadership().current().leader,
+            has_quorum: self.consensus().has_quorum().current(),
             arbiters: arbiters.map(|(name, _)| name.clone()).collect(),
             revision: state.revisions.last().map(|revision| {
                 (revision.number, shimai_io::date::date(revision.at.0), revision.by.clone(), revision.sentence.clone())
@@ -99,9 +100,9 @@ impl Manager {
     pub fn glance(&self) -> Overview {
         let (state, configuration, plan) = self.plan();
         let (consensus, now) = (self.consensus(), clock::now());
-        let leader = consensus.leadership().borrow().leader.clone();
+        let leader = consensus.leadership().current().leader;
         let ago = |at: Instant| now.since(at).as_secs_f64();
-        let (rejected, has_quorum) = (consensus.turned_away(), *consensus.has_quorum().borrow());
+        let (rejected, has_quorum) = (consensus.turned_away(), consensus.has_quorum().current());
         let mut overview = Overview {
             seen_by: consensus.node().to_owned(),
             has_quorum,
@@ -125,7 +126,7 @@ impl Manager {
     /// Asks the leader for its work in progress.
     pub(super) async fn leader_work(&self) -> LeaderActivity {
         // A leader that is cut off still calls itself the leader.
-        let leader = self.consensus().leadership().borrow().leader.clone();
+        let leader = self.consensus().leadership().current().leader;
         let leader = leader.filter(|_| self.isolation().is_none());
         let idle = |why: String| LeaderActivity { doing: Vec::new(), idle: Some(why) };
         let Some(leader) = leader else {
@@ -140,7 +141,7 @@ impl Manager {
         let now = clock::now();
         let members = self.consensus().members().into_iter();
         let voters = members.map(|(name, it)| (name, (it.votes, has_recent_contact(now, &it)))).collect();
-        VoterSet::of(state, &voters, self.readiness.borrow().clone())
+        VoterSet::of(state, &voters, self.readiness.current())
     }
 
     /// The members from which this one has received nothing recently.
@@ -169,7 +170,7 @@ impl Manager {
         cuts: &[String],
         bad_disks: &[String],
     ) -> Result<String, AdminFailure> {
-        let state = self.consensus().state().borrow().clone();
+        let state = self.consensus().latest();
         let trouble = simulated_failures(&state, lost, cuts, bad_disks)?;
         Ok(forecast(&state, &self.electorate(&state), &trouble, now()))
     }
@@ -186,7 +187,7 @@ impl Manager {
     /// Explains why a service runs where it does, or nowhere. `None` if there is no such service.
     #[must_use]
     pub fn why(&self, service: &str) -> Option<String> {
-        let state = self.consensus().state().borrow().clone();
+        let state = self.consensus().latest();
         if self.isolation().is_some() {
             let known = Some(self.status(&[service.to_owned()])).filter(|text| !text.is_empty())?;
             return Some(format!("{known}\n  next: shimai quorum explain"));

@@ -16,6 +16,7 @@ use shimai_cluster::configuration::{Configuration, Role};
 use shimai_cluster::effective;
 use shimai_cluster::history::Report;
 use shimai_cluster::state::{Entry, MemberKind};
+use shimai_io::watched::Watched;
 
 impl Manager {
     /// Executes a tool's request, and returns the reply.
@@ -43,7 +44,7 @@ impl Manager {
                 ToolRequest::Status { is_xml: true } => ToolReply::Text(self.with_view(|view| view.status_xml())),
                 ToolRequest::Cib => ToolReply::Text(self.with_view(|view| view.cib())),
                 ToolRequest::Parameter { service, name } => {
-                    let written = effective::written(&self.consensus().state().borrow());
+                    let written = effective::written(&self.consensus().latest());
                     match effective::manual_call(&written, &service, "monitor", self.consensus().node()) {
                         Some(call) => ToolReply::Values(
                             call.parameters.get(&name).map(|it| (String::new(), it.clone())).into_iter().collect(),
@@ -84,14 +85,14 @@ impl Manager {
 
     fn with_view<T>(&self, read: impl FnOnce(&ClusterView<'_>) -> T) -> T {
         let (state, configuration, plan) = self.plan();
-        let has_quorum = *self.consensus().has_quorum().borrow();
-        let leader = self.consensus().leadership().borrow().leader.clone().filter(|_| has_quorum);
+        let has_quorum = self.consensus().has_quorum().current();
+        let leader = self.consensus().leadership().current().leader.filter(|_| has_quorum);
         read(&ClusterView::new(&state, &configuration, &plan, leader.as_deref(), now()))
     }
 
     /// Runs a configuration command for an agent, unless it would change nothing.
     async fn run_command(self: &Arc<Self>, arguments: &[String]) -> ToolReply {
-        let written = effective::written(&self.consensus().state().borrow());
+        let written = effective::written(&self.consensus().latest());
         if let Ok(commands::ParsedCommand::Edit(change)) = commands::read(&written, arguments)
             && change.configuration == written
         {
@@ -111,7 +112,7 @@ impl Manager {
     }
 
     fn read_attribute(&self, subject: &AttributeScope, name: &str) -> ToolReply {
-        let state = self.consensus().state().borrow().clone();
+        let state = self.consensus().latest();
         let written = std::cell::LazyCell::new(|| effective::written(&state));
         let permanent =
             |node: &str| written.nodes.iter().find(|known| known.name == node)?.attributes.get(name).cloned();
@@ -145,7 +146,7 @@ impl Manager {
             return ToolReply::Done;
         }
         let own = self.consensus().node().to_owned();
-        let state = self.consensus().state().borrow().clone();
+        let state = self.consensus().latest();
         let result = match subject {
             AttributeScope::Node { name: Some(node), .. } if !state.members.contains_key(&node) => {
                 return ToolReply::Unknown(format!("node {node}"));
@@ -185,7 +186,7 @@ impl Manager {
     }
 
     fn list_members(&self) -> ToolReply {
-        let state = self.consensus().state().borrow().clone();
+        let state = self.consensus().latest();
         let nodes = state.members.iter().filter(|(_, member)| member.kind == MemberKind::Node);
         let line = |(name, member): (&String, &shimai_cluster::state::Member)| MemberInfo {
             name: name.clone(),
@@ -194,7 +195,7 @@ impl Manager {
         };
         ToolReply::Members {
             own: self.consensus().node().to_owned(),
-            has_quorum: *self.consensus().has_quorum().borrow(),
+            has_quorum: self.consensus().has_quorum().current(),
             all: nodes.map(line).collect(),
         }
     }

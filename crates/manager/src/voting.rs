@@ -10,6 +10,7 @@ use super::{AdminError, AdminFailure, AdminReply, Manager};
 use shimai_cluster::report::health::HealthWarning;
 use shimai_cluster::state::{ClusterState, Entry, MemberKind, Refusal};
 use shimai_cluster::voting::{self, VotingChange};
+use shimai_io::watched::Watched;
 use shimai_model::error_kind::ErrorKind;
 
 /// How long a command waits for its effect. It is below the 60 s after which `shimai` gives up.
@@ -101,7 +102,7 @@ impl Manager {
     pub(super) fn quorum_report(&self, is_explained: bool) -> String {
         let state = self.consensus.latest();
         let (view, mut lines) = (self.consensus.voting_view(&state), Vec::new());
-        if is_explained && !*self.consensus.has_quorum().borrow() {
+        if is_explained && !self.consensus.has_quorum().current() {
             lines.push("If the missing members are lost for good, run `shimai cluster rebuild --dry-run`.".to_owned());
         }
         lines.extend(state.catalog().voters_max.map(|limit| format!("The cluster keeps {limit} voters.")));

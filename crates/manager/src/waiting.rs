@@ -11,6 +11,7 @@ use super::status::now;
 use super::{AdminFailure, Manager};
 use shimai_cluster::commands::WaitCondition;
 use shimai_cluster::{domain, effective};
+use shimai_io::watched::Watched;
 use shimai_model::error_kind::ErrorKind;
 
 /// The shortest time between two checks, each of which runs the scheduler.
@@ -53,7 +54,7 @@ impl Manager {
 
     /// Fails if the cluster is idle, and the command has not had its effect.
     fn check_idle(&self, wait: &WaitCondition, revision: u64) -> Result<Activity, AdminFailure> {
-        let has_quorum = *self.consensus.has_quorum().borrow();
+        let has_quorum = self.consensus.has_quorum().current();
         let (state, configuration, plan) = self.plan();
         if !has_quorum || state.revision() < revision {
             return Ok(Activity::Busy("waiting for quorum".into()));

@@ -38,6 +38,7 @@ use self::resume::TakeoverError;
 use crate::daemon::resources::running::RunningResource;
 use crate::io::random::random_u64;
 use crate::io::task::{spawn, spawn_blocking};
+use crate::io::watched::Watched;
 use crate::manager::agents::{FrontEnd, KernelDevice, fail_device, flush_device, start_device_timeout};
 use crate::manager::program::run_line;
 
@@ -107,7 +108,7 @@ impl Devices {
     }
 
     fn is_served(&self, token: u64) -> bool {
-        self.served().get(&token).is_some_and(|task| *task.borrow() != Instruction::Keep)
+        self.served().get(&token).is_some_and(|task| task.current() != Instruction::Keep)
             && !self.is_kept.load(Ordering::SeqCst)
     }
 
@@ -137,7 +138,7 @@ impl Devices {
                 true = released => tracing::info!(resource, "removing the block device {}", path.display()),
                 never = reset_crashes_when_stable(device.clone()) => match never {},
                 reason = connection.ended() => {
-                    if is_kept.load(Ordering::SeqCst) || *instruction.borrow() == Instruction::Keep {
+                    if is_kept.load(Ordering::SeqCst) || instruction.current() == Instruction::Keep {
                         return;
                     }
                     tracing::warn!(resource, "failing the block device {}: {reason}", path.display());

@@ -25,6 +25,7 @@ use crate::daemon::resources::{managed, operate};
 use crate::engine::{Predecessor, ResumeFile};
 use crate::io::clock;
 use crate::io::task::boxed;
+use crate::io::watched::Watched;
 use crate::manager::agents::{KernelDevice, fail_devices, local_devices};
 use crate::model::time::Instant;
 use crate::replica::ResumeRefusal;
@@ -119,11 +120,11 @@ impl Resumptions {
     }
 
     fn has_failed(&self, name: &str) -> bool {
-        matches!(self.progress.borrow().results.get(name), Some(Some(Err(_))))
+        self.progress.with_current(|progress| matches!(progress.results.get(name), Some(Some(Err(_)))))
     }
 
     pub(in crate::daemon) fn is_running(&self) -> bool {
-        self.progress.borrow().is_running
+        self.progress.with_current(|progress| progress.is_running)
     }
 }
 
@@ -274,7 +275,7 @@ pub(in crate::daemon) async fn wait(node: &Node, resource: Option<&str>) -> Resu
         node.resumptions.progress.send_modify(|progress| _ = progress.results.remove(running.name()));
     }
     let mut progress = node.resumptions.progress.subscribe();
-    let has_waited = !has_ended(&progress.borrow());
+    let has_waited = !progress.with_current(has_ended);
     let progress = progress.wait_for(has_ended).await.map_err(|_| RequestError::Interrupted)?;
     let results = progress.results.iter().filter(|(name, _)| resource.is_none_or(|resource| resource == *name));
     let failure = |(name, result): (&String, &Option<Result<(), TakeoverError>>)| {

@@ -26,6 +26,7 @@ use tokio::sync::watch;
 use super::arguments::{Arguments, TlsMode};
 use super::certificate_expiry::Expiries;
 use crate::engine::{LinkTls, NbdTls};
+use crate::io::watched::Watched;
 
 pub(in crate::daemon) const CERTIFICATE: &str = "server-cert.pem";
 pub(in crate::daemon) const AUTHORITIES: &str = "ca-cert.pem";
@@ -87,8 +88,8 @@ impl Certificates {
         match loaded {
             Ok(Self { nbd: None, link: None, .. }) => {}
             Ok(Self { nbd, link, .. }) => {
-                self.nbd.iter().zip(nbd).for_each(|(old, new)| drop(old.send_replace(new.borrow().clone())));
-                self.link.iter().zip(link).for_each(|(old, new)| drop(old.send_replace(new.borrow().clone())));
+                self.nbd.iter().zip(nbd).for_each(|(old, new)| drop(old.send_replace(new.current())));
+                self.link.iter().zip(link).for_each(|(old, new)| drop(old.send_replace(new.current())));
                 self.record_expiries(arguments);
                 tracing::info!("reloaded the certificates");
             }

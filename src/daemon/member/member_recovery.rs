@@ -28,6 +28,7 @@ use crate::daemon::host::membership::{MemberFile, StoreProblem};
 use crate::daemon::host::node::ShutdownPhase;
 use crate::daemon::member;
 use crate::io::task::spawn_blocking;
+use crate::io::watched::{WatchReceiver, Watched};
 use crate::io::{date::date, files};
 use crate::manager::consensus::NewAddresses;
 use crate::manager::{Manager, joining};
@@ -114,7 +115,7 @@ pub(super) fn edit_member_file(node: &Node, change: impl FnOnce(&mut MemberFile)
 pub(in crate::daemon) async fn supervise(node: Arc<Node>, supervisor_id: u64, mut outcome: StartOutcome) {
     let is_wanted = || {
         lock_ignoring_poison(&node.recovery.supervisor).supervisor_id == supervisor_id
-            && *node.shutdown_phase.borrow() == ShutdownPhase::NotRequested
+            && node.shutdown_phase.current() == ShutdownPhase::NotRequested
     };
     let mut pause = RETRY_DELAY / 2;
     while is_wanted() {
@@ -171,7 +172,7 @@ fn unusable_message(why: &str) -> String {
 
 /// Stops all services and the manager. Returns whether the store must be replaced.
 async fn stop_services_and_manager(node: &Arc<Node>, manager: Arc<Manager>) -> bool {
-    let is_superseded = *manager.consensus().is_superseded().borrow();
+    let is_superseded = manager.consensus().is_superseded().current();
     match manager.consensus().failure().filter(|_| !is_superseded) {
         Some(why) => node.store_error.report(unusable_message(&why)),
         None => tracing::warn!("the cluster continued without this node's log, so this node rejoins with an empty one"),
@@ -226,10 +227,10 @@ async fn watch(node: &Arc<Node>, supervisor_id: u64, manager: &Weak<Manager>) ->
         (consensus.is_superseded(), consensus.store_failure(), consensus.state())
     };
     let (mut superseded, mut failure, mut state) = manager.upgrade().map(receivers)?;
-    let mut last_logged = state.borrow().timeline.last();
+    let mut last_logged = state.current().timeline.last();
     let (mut recorded, mut next_check, mut has_warned) = (Vec::new(), tokio::time::Instant::now(), false);
     loop {
-        let latest = Arc::clone(&state.borrow_and_update());
+        let latest = state.current_and_update();
         for it in latest.timeline.after(std::mem::replace(&mut last_logged, latest.timeline.last())) {
             match it.storage() {
                 Some((kind, _)) => tracing::info!(event = ?kind, at = date(it.at.0), "{}", format_event(it)),

@@ -35,6 +35,7 @@ use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::resources::operate;
 use crate::io::device_stack;
 use crate::io::task::{boxed, spawn};
+use crate::io::watched::Watched;
 use crate::manager::agents::AgentHost;
 use crate::manager::consensus::{self, StartError};
 use crate::manager::joining::StoreError;
@@ -98,7 +99,7 @@ async fn start_in(node: &Arc<Node>, mut manager_slot: ManagerSlot<'_>) -> Result
         Ok(member_file) => member_file,
         Err(problem) => return Ok(StartOutcome::Unusable(problem.to_string())),
     };
-    if !alone.is_empty() || *node.shutdown_phase.borrow() != ShutdownPhase::NotRequested {
+    if !alone.is_empty() || node.shutdown_phase.current() != ShutdownPhase::NotRequested {
         return Err(cluster_error(
             "a volume is served outside the cluster on this node, or the daemon is shutting down".into(),
         ));

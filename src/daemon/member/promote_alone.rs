@@ -19,6 +19,7 @@ use crate::daemon::host::volume_files;
 use crate::daemon::member;
 use crate::daemon::resources::operate;
 use crate::daemon::storage::volumes;
+use crate::io::watched::Watched;
 use crate::manager::Manager;
 use crate::model::state::DiskState;
 use crate::replica::event::Command;
@@ -112,7 +113,7 @@ fn check_allowed(manager: &Manager, resource: &str, lost: &[String]) -> Result<(
     let refuse =
         |message: String, next: String| Err(RequestError::Cluster { message, is_usage: false, next: Some(next) });
     let missing = manager.missing();
-    if *manager.consensus().has_quorum().borrow() || missing.is_empty() {
+    if manager.consensus().has_quorum().current() || missing.is_empty() {
         return refuse("the cluster has quorum and can grant it".into(), format!("why {resource}"));
     }
     if missing.iter().all(|name| lost.contains(name)) {

@@ -25,6 +25,7 @@ use crate::daemon::resources::{generation_ids, operate};
 use crate::daemon::storage::volumes::definition;
 use crate::io::date::date;
 use crate::io::task::{boxed, spawn_blocking};
+use crate::io::watched::Watched;
 use crate::manager::Manager;
 use crate::manager::consensus::PathState;
 use crate::manager::joining::StoppedMember;
@@ -120,7 +121,7 @@ async fn retire(manager: &Manager) -> Result<(), RequestError> {
 }
 
 fn check_is_alone(manager: &Manager) -> Result<(), RequestError> {
-    if *manager.consensus().has_quorum().borrow() {
+    if manager.consensus().has_quorum().current() {
         let message = "the cluster has quorum, and needs no rebuild; replace or remove the members that are lost";
         return Err(refusal(message.into(), "cluster leave NODE"));
     }

@@ -32,6 +32,7 @@ use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::resources::operate;
 use crate::daemon::resources::running::RunningResource;
 use crate::engine::{ReplaceRefusal, ResumeRequest};
+use crate::io::watched::Watched;
 use crate::io::{clock, descriptor_limit};
 use crate::manager::agents::check_devices_outlive_daemon;
 use crate::model::state::{ConnectionState, Role};
@@ -108,7 +109,7 @@ fn refusal(why: impl std::fmt::Display, next: Option<String>) -> RequestError {
 
 /// Checks everything that would keep the next daemon from continuing. Returns the program to start.
 async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
-    if *node.shutdown_phase.borrow() != ShutdownPhase::NotRequested || node.resumptions.is_running() {
+    if node.shutdown_phase.current() != ShutdownPhase::NotRequested || node.resumptions.is_running() {
         return Err(refusal(
             "it is shutting down, or is still taking over from the previous one",
             Some("wait-resume".into()),
@@ -246,7 +247,7 @@ async fn prepare_successor(node: &Node, program: &Path, deadline: Instant) -> Re
         resources.insert(name.to_owned(), handed_resource(node, name, is_primary));
     }
     // systemd has sent SIGTERM meanwhile, and would be left with a running successor.
-    if *node.shutdown_phase.borrow() != ShutdownPhase::NotRequested {
+    if node.shutdown_phase.current() != ShutdownPhase::NotRequested {
         return Err(RequestError::ShuttingDown);
     }
     let started = Handover::new(deadline, resources).write(node.run_dir()).and_then(|()| spawn_successor(program));

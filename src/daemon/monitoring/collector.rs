@@ -22,6 +22,7 @@ use crate::daemon::host::membership;
 use crate::daemon::host::node::ShutdownPhase;
 use crate::engine::Inspection;
 use crate::io::task::{spawn, spawn_blocking};
+use crate::io::watched::Watched;
 use crate::io::{clock, files};
 use crate::manager::Manager;
 use crate::replica::why::{Explanation, explain_with_causes};
@@ -109,7 +110,7 @@ impl Cache {
         let is_up =
             |name: &String| report.silent.contains(name) || report.resources.iter().any(|it| it.status.name == *name);
         report.down = configured.iter().filter(|name| !is_up(name)).cloned().collect();
-        report.is_ending = *node.shutdown_phase.borrow() != ShutdownPhase::NotRequested;
+        report.is_ending = node.shutdown_phase.current() != ShutdownPhase::NotRequested;
         report.at_ms = clock::time_of_day().as_millis() as u64;
         describe_cluster(node, report);
         report.warnings = report.warnings_of_resources();

@@ -3,11 +3,12 @@
 use super::node::Node;
 use crate::control::Response;
 use crate::control::status::{BlockDevice, DaemonInfo};
+use crate::io::watched::Watched;
 
 /// The reply to `version` with the option `json`.
 pub(in crate::daemon) async fn describe(node: &Node) -> Response {
     let lacks_quorum = match node.try_manager() {
-        Some(manager) => !*manager.consensus().has_quorum().borrow(),
+        Some(manager) => !manager.consensus().has_quorum().current(),
         None => crate::daemon::host::membership::is_member(node),
     };
     let (version, warnings) =

@@ -23,6 +23,7 @@ use crate::control::{Options, Request, Response, Verb};
 use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::io::clock;
+use crate::io::watched::WatchReceiver;
 use crate::manager::Manager;
 use crate::model::state::ConnectionState;
 use crate::replica::event::Command;
@@ -375,7 +376,7 @@ pub(in crate::daemon) async fn report_to_cluster(
         if changed.is_err() {
             return;
         }
-        let kib = *sizes.borrow_and_update() / 1024;
+        let kib = sizes.current_and_update() / 1024;
         let found = || VerifyDifferences::new(kib, Timestamp(clock::time_of_day().as_secs()));
         notice = (kib > 0).then(|| notice.filter(|known| known.kib() == kib).unwrap_or_else(found));
         let manager = manager.read().await.clone();

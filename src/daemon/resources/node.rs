@@ -19,6 +19,7 @@ use crate::engine::{NbdListen, ResyncHook, ResyncOrder};
 use crate::io::descriptor::Descriptor;
 use crate::io::random::fill_random;
 use crate::io::task::spawn;
+use crate::io::watched::Watched;
 
 use super::nbd_ports::{self, NbdPorts};
 use super::resource_locks::ResourceLocks;
@@ -255,7 +256,7 @@ impl Node {
         resource: Resource,
     ) -> Result<Arc<RunningResource>, RequestError> {
         let _starting = self.starting.read().await;
-        if *self.shutdown_phase.borrow() != ShutdownPhase::NotRequested {
+        if self.shutdown_phase.current() != ShutdownPhase::NotRequested {
             return Err(RequestError::ShuttingDown);
         }
         self.refuse_resync_cycle(config, &resource)?;

@@ -398,7 +398,7 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
     let current = node.manager.read().await.clone();
     match &current {
         Some(manager) => {
-            let state = manager.consensus().state().borrow().clone();
+            let state = manager.consensus().latest();
             let own = manager.consensus().node();
             if state.name != name {
                 return refuse(format!("this node belongs to cluster {:?}, not {name:?}", state.name), None);

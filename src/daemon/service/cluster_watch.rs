@@ -10,6 +10,7 @@ use crate::api::view::ClusterView;
 use crate::daemon::host::membership::{self, directory, is_member};
 use crate::daemon::node::Node;
 use crate::io::task::spawn_blocking;
+use crate::io::watched::Watched;
 use crate::manager::Manager;
 use crate::manager::joining::{StoppedMember, cluster_identity};
 use crate::watch::cluster_view::{self, MemberFacts};
@@ -62,7 +63,7 @@ pub(super) async fn next_view(node: &Arc<Node>, after: Option<u64>, limit: Durat
 
 pub(super) async fn member_facts(manager: &Manager) -> MemberFacts {
     let replaced = manager.awaited_nodes().await;
-    let leader = manager.consensus().leadership().borrow().leader.clone();
+    let leader = manager.consensus().leadership().current().leader;
     let votes = manager.consensus().members().into_iter().map(|(name, member)| (name, member.votes)).collect();
     MemberFacts { leader, votes, missing: manager.missing(), replaced }
 }
@@ -72,7 +73,7 @@ async fn current_view(manager: &Manager) -> ClusterView {
     let has_quorum = manager.current_state().is_some();
     let mut view = cluster_view::of(&manager.consensus().latest(), &facts);
     view.has_quorum = has_quorum;
-    view.is_leader = has_quorum && manager.consensus().leadership().borrow().is_ours();
+    view.is_leader = has_quorum && manager.consensus().leadership().current().is_ours();
     view
 }
 

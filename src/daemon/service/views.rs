@@ -23,6 +23,7 @@ use crate::daemon::resources::multi_copy;
 use crate::daemon::storage::probe::probe;
 use crate::daemon::storage::users;
 use crate::daemon::storage::volumes::definition;
+use crate::io::watched::Watched;
 use crate::manager::Manager;
 use crate::watch::cluster_view;
 use crate::watch::storage_query::{self, named, not_found};
@@ -92,7 +93,7 @@ async fn wait_for_change(node: &Node, watch: &Watch) -> Result<(), CatalogError>
     let manager = membership::manager(node).await?;
     let (mut states, mut quorum) = (manager.consensus().state(), manager.consensus().has_quorum());
     drop(manager);
-    let had_quorum = *quorum.borrow();
+    let had_quorum = quorum.current();
     tokio::select! {
         _ = states.wait_for(|state| storage_view::version(state) > after) => {}
         _ = quorum.wait_for(|has_quorum| *has_quorum != had_quorum) => {}
@@ -109,11 +110,11 @@ async fn operation(node: &Arc<Node>, query: &OperationQuery, out: &ReplySink) ->
     let (id, mut states) = (query.id.0, membership::manager(node).await?.consensus().state());
     let _ = timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|it| it.catalog().request(id).is_some()).await.is_ok() })
         .await;
-    if states.borrow().catalog().request(id).is_none() {
+    if states.current().catalog().request(id).is_none() {
         // Without quorum, this member cannot know that there is no such operation.
         membership::manager(node).await?.writable_state().await?;
     }
-    let state = if query.wait { wait_for_request(node, id, out).await? } else { Arc::clone(&states.borrow()) };
+    let state = if query.wait { wait_for_request(node, id, out).await? } else { states.current() };
     Ok(Reply::Operation(Box::new(operation_view(&state, request_record(&state, id)?))))
 }
 

@@ -18,6 +18,7 @@ use crate::cluster::state::ClusterState;
 use crate::daemon::host::crash_point::crash_point;
 use crate::daemon::resources::clients;
 use crate::io::task::boxed;
+use crate::io::watched::{WatchReceiver, Watched};
 use crate::manager::Manager;
 use crate::manager::agents::{AttachError, AttachedDevice};
 
@@ -58,7 +59,7 @@ async fn start_tasks(node: &Weak<Node>, manager: &Weak<Manager>) -> Option<()> {
     let (mut tasks, mut active) = (JoinSet::new(), BTreeSet::new());
     let mut names = AttachedDevice::volumes(node.upgrade()?.run_dir());
     loop {
-        let (state, node) = (Arc::clone(&states.borrow_and_update()), node.upgrade()?);
+        let (state, node) = (states.current_and_update(), node.upgrade()?);
         names.extend(attachments(&state).filter(|(_, it)| it.node == node.name()).map(|(name, _)| name.clone()));
         for name in names.drain(..).filter(|name| active.insert(name.clone())) {
             let Ok(device) = AttachedDevice::new(node.run_dir(), &name) else { continue };
@@ -82,10 +83,10 @@ async fn end_abandoned(manager: &Weak<Manager>) -> Option<()> {
     let mut states = manager.upgrade()?.consensus().state();
     let mut offline_since = BTreeMap::new();
     loop {
-        let state = Arc::clone(&states.borrow_and_update());
+        let state = states.current_and_update();
         let offline: Vec<_> = attachments(&state).filter(|(_, it)| !catalog::is_online(&state, &it.node)).collect();
         let has_quorum = manager.upgrade()?.current_state().is_some();
-        let is_leader = manager.upgrade()?.consensus().leadership().borrow().reign.is_some();
+        let is_leader = manager.upgrade()?.consensus().leadership().current().reign.is_some();
         offline_since.retain(|id, _| has_quorum && offline.iter().any(|(_, it)| it.id == *id));
         for (name, Attachment { id, node, .. }) in &offline {
             if offline_since.entry(*id).or_insert_with(Instant::now).elapsed() >= SELF_STOP_TIMEOUT && is_leader {

@@ -24,6 +24,7 @@ use crate::daemon::resources::clients;
 use crate::engine::shared_port::{ExportSource, SharedPort, Sources};
 use crate::engine::{EngineError, NbdTls, fingerprint};
 use crate::io::task::{spawn, spawn_blocking};
+use crate::io::watched::Watched;
 use crate::manager::joining::IdentityError;
 use crate::manager::{Manager, export_tls};
 
@@ -180,7 +181,7 @@ pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
 
 /// The health warning about a port that cannot be opened.
 pub(in crate::daemon) fn warning(node: &Node) -> Option<HealthWarning> {
-    let (problem, own) = (node.export_ports.problem.borrow().clone()?, node.name());
+    let (problem, own) = (node.export_ports.problem.current()?, node.name());
     let rule = "the clients of an export cannot connect while this node is Primary";
     Some(HealthWarning::new(own, problem, rule, "shimai help volume export    (--port chooses another port)"))
 }

@@ -1,11 +1,12 @@
 //! The leader's part in the operations on volumes.
 
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
 use crate::cluster::catalog;
 use crate::cluster::catalog::Edit;
 use crate::daemon::storage::rebuild;
+use crate::io::watched::WatchReceiver;
 use crate::manager::Manager;
 
 /// The pause before the leader tries again to commit or undo operations.
@@ -25,8 +26,7 @@ async fn commit_due_changes(manager: &Weak<Manager>) {
     let (mut states, mut leadership) = (consensus.state(), consensus.leadership());
     drop(consensus);
     loop {
-        let (state, is_leader) =
-            (Arc::clone(&states.borrow_and_update()), leadership.borrow_and_update().reign.is_some());
+        let (state, is_leader) = (states.current_and_update(), leadership.current_and_update().reign.is_some());
         let catalog = state.catalog();
         let has_work = catalog.volumes.values().any(|volume| volume.operation.is_some())
             || catalog::has_due_attachment_changes(&state)

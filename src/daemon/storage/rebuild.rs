@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::probe::replacement_offers;
 use crate::cluster::catalog::{self, CatalogError, Edit};
 use crate::cluster::state::ClusterState;
+use crate::io::watched::WatchReceiver;
 use crate::manager::Manager;
 
 /// How often the leader looks at the time while a copy is lost.
@@ -29,8 +30,8 @@ pub(in crate::daemon) async fn run(manager: &Weak<Manager>) {
     let mut lost_since: BTreeMap<(String, String), Instant> = BTreeMap::new();
     let mut attempts: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
-        let is_leader = leadership.borrow_and_update().reign.is_some();
-        let state = Arc::clone(&states.borrow_and_update());
+        let is_leader = leadership.current_and_update().reign.is_some();
+        let state = states.current_and_update();
         let lost = if is_leader { lost_copies(&state) } else { Vec::new() };
         lost_since.retain(|copy, _| lost.iter().any(|(name, node, _)| copy.0 == *name && copy.1 == *node));
         attempts.retain(|_, at| at.elapsed() < RETRY_DELAY);

@@ -28,6 +28,7 @@ use crate::engine::tls_session::{TlsSession, fingerprint};
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::Ring;
+use crate::io::watched::Watched;
 use crate::model::ids::RequestId;
 use crate::model::text::single_line;
 use crate::model::time::{Instant, earlier};
@@ -348,7 +349,7 @@ impl NbdClient {
 
     /// Starts TLS. Output queued so far is sent unencrypted, and all later output is encrypted.
     pub(in crate::engine) fn start_tls(&mut self) {
-        let config = self.tls.as_ref().expect("STARTTLS is accepted only if TLS is configured").config.borrow().clone();
+        let config = self.tls.as_ref().expect("STARTTLS is accepted only if TLS is configured").config.current();
         match ServerConnection::new(config) {
             Ok(connection) => self.stream.start_tls(connection.into()),
             Err(error) => self.close_for(&format!("TLS: {error}")),

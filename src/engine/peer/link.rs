@@ -32,6 +32,7 @@ use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::{Completion, Operation, Ring, RingError};
 use crate::io::tcp::{self, SocketError};
+use crate::io::watched::Watched;
 use crate::model::ids::SocketId;
 use crate::model::state::ConnectionState;
 use crate::model::time::Instant;
@@ -264,7 +265,7 @@ impl PeerLinks {
         origin: Origin,
         name: &str,
     ) -> Result<(Connection, ServerName<'static>), Box<dyn std::error::Error>> {
-        let LinkTls { client, server } = self.tls.as_ref().ok_or("there are no certificates")?.borrow().clone();
+        let LinkTls { client, server } = self.tls.as_ref().ok_or("there are no certificates")?.current();
         let name = ServerName::try_from(name.to_owned())?;
         Ok(match origin {
             Origin::Dialled(_) => (ClientConnection::new(client, name.clone())?.into(), name),

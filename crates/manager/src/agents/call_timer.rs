@@ -115,6 +115,7 @@ impl CallTimer {
 mod tests {
     use super::*;
     use crate::agents::tests::wait;
+    use shimai_io::watched::Watched;
 
     /// Whether work that needs six checks ends within a timeout of four.
     fn finishes(makes_progress: bool, is_granted: bool) -> bool {
@@ -126,7 +127,7 @@ mod tests {
         let (checks, mut seen) = tokio::sync::watch::channel(0_u64);
         let count = || {
             checks.send_modify(|count| *count += 1);
-            makes_progress.then(|| *checks.borrow())
+            makes_progress.then(|| checks.current())
         };
         wait(async {
             let timer = CallTimer { extender: Some(extender), ..CallTimer::fixed(CHECK_INTERVAL * 4) };

@@ -15,6 +15,7 @@ use super::{Consensus, Inner, StartError};
 use crate::store::{StoreError, remove, replace};
 use shimai_cluster::state::{Entry, Member};
 use shimai_io::task::spawn_blocking;
+use shimai_io::watched::Watched;
 
 /// The name of the file in the member's directory.
 const FILE: &str = "new-addresses.json";
@@ -82,9 +83,9 @@ impl Inner {
     /// Changes the file, and then the value in memory. It blocks.
     fn change_new_addresses(&self, change: impl FnOnce(&mut NewAddresses)) -> Result<(), StoreError> {
         let _turn = self.channels.address_file.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut addresses = self.channels.new_addresses.borrow().clone();
+        let mut addresses = self.channels.new_addresses.current();
         change(&mut addresses);
-        if addresses != *self.channels.new_addresses.borrow() {
+        if addresses != self.channels.new_addresses.current() {
             addresses.write(&self.settings.folder)?;
             self.channels.new_addresses.send_replace(addresses);
         }
@@ -96,7 +97,7 @@ impl Inner {
         let mut addresses = self.channels.new_addresses.subscribe();
         while addresses.wait_for(|it| !it.0.is_empty()).await.is_ok() {
             self.announce_addresses().await;
-            let (inner, state) = (Arc::clone(&self), Arc::clone(&self.state.borrow()));
+            let (inner, state) = (Arc::clone(&self), self.state.current());
             if state.start_of(&self.node) == Some(self.incarnation) {
                 // After a failure, the next pass tries again.
                 let _ =
@@ -119,8 +120,8 @@ impl Inner {
     }
 
     fn pending_admission(&self) -> Option<Entry> {
-        let addresses = self.channels.new_addresses.borrow().0.get(&self.node)?.clone();
-        let known = self.state.borrow().members.get(&self.node).cloned()?;
+        let addresses = self.channels.new_addresses.current().0.get(&self.node)?.clone();
+        let known = self.state.current().members.get(&self.node).cloned()?;
         (known.number == self.number && known.addresses != addresses)
             .then(|| Entry::Admit { node: self.node.clone(), member: Member { addresses, ..known } })
     }

@@ -13,6 +13,7 @@ use super::{Inner, ballots};
 use shimai_cluster::catalog::is_online;
 use shimai_cluster::state::ClusterState;
 use shimai_io::clock;
+use shimai_io::watched::{WatchReceiver, Watched};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -27,11 +28,11 @@ impl Inner {
         let mut optional = BTreeSet::new();
         while !optional.is_empty() || states.wait_for(|state| state.catalog().voters_max.is_some()).await.is_ok() {
             let core: BTreeSet<u64> = {
-                let roles = roles.borrow_and_update();
+                let roles = roles.current_and_update();
                 roles.membership_config.voter_ids().chain(roles.current_leader).map(ballots::member).collect()
             };
             let is_led = self.last_majority_contact().is_some_and(|at| clock::now().since(at) < LEADERLESS_TIME_MAX);
-            optional = if is_led { optional_peers(&states.borrow(), &core, self.number) } else { BTreeSet::new() };
+            optional = if is_led { optional_peers(&states.current(), &core, self.number) } else { BTreeSet::new() };
             self.transport.connect_on_demand(&optional);
             if let Ok(Err(_)) = timeout(CHECK_INTERVAL, roles.changed()).await {
                 return;

@@ -15,6 +15,7 @@ use crate::store::from_json;
 use crate::transport::{Caller, IncomingRequest, RequestFailure};
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
+use shimai_io::watched::Watched;
 
 impl Inner {
     /// Handles incoming requests until the transport closes.
@@ -62,7 +63,7 @@ impl Inner {
                 self.campaign(node).await;
                 Ok(Vec::new())
             }
-            (Caller::Member(_), MEMBER_LIST) => encode(&self.state.borrow().members),
+            (Caller::Member(_), MEMBER_LIST) => encode(&self.state.current().members),
             (Caller::Newcomer, "join") => encode(&self.admit(&decode(body)?).await.map_err(failed)?),
             (Caller::Returning(node), "return") => encode(&self.readmit(node, &decode(body)?).await.map_err(failed)?),
             _ => Err(RequestFailure::Forbidden { caller: caller.clone(), topic: topic.into() }),

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::{Consensus, Inner, ballots};
 use crate::transport::Lane;
+use shimai_io::watched::Watched;
 
 /// The topic with which a leader asks a voter to start an election at once.
 pub(super) const CAMPAIGN: &str = "campaign";
@@ -37,16 +38,12 @@ impl Inner {
     /// nearer than a remote arbiter.
     pub(super) fn distance(&self) -> Option<Duration> {
         let round_trips = self.transport.round_trips();
-        to_majority(
-            self.raft.metrics().borrow().membership_config.membership().get_joint_config(),
-            self.number,
-            &round_trips,
-        )
+        to_majority(self.membership().membership().get_joint_config(), self.number, &round_trips)
     }
 
     /// The round-trip time to the farthest voter, if that is long enough to matter, and otherwise zero.
     pub(super) fn farthest_voter(&self) -> Duration {
-        let voters = ballots::count(self.raft.metrics().borrow().membership_config.voter_ids());
+        let voters = ballots::count(self.membership().voter_ids());
         let round_trips = self.transport.round_trips();
         let farthest = voters.keys().filter_map(|member| round_trips.get(member).copied()).max();
         farthest.filter(|round_trip| *round_trip > self.settings.timing.heartbeat / 2).unwrap_or_default()
@@ -68,14 +65,14 @@ impl Inner {
     /// Starts an election, if `caller` is still the leader. The leader grants its vote at once. The other voters refuse theirs until
     /// the leader has been silent for an election timeout, so a larger cluster needs a second attempt.
     pub(super) async fn campaign(&self, caller: &str) {
-        if self.channels.leadership.borrow().leader.as_deref() != Some(caller) {
+        if self.channels.leadership.current().leader.as_deref() != Some(caller) {
             return;
         }
         let (mut leadership, timing) = (self.channels.leadership.subscribe(), self.settings.timing);
         let _ = self.raft.trigger().elect().await;
         let limit = self.farthest_voter() + timing.election.1 + timing.heartbeat;
         let _ = timeout(limit, async { leadership.wait_for(|it| it.is_ours()).await.is_ok() }).await;
-        let is_undecided = self.raft.metrics().borrow().state == ServerState::Candidate;
+        let is_undecided = self.raft.metrics().current().state == ServerState::Candidate;
         if is_undecided {
             let _ = self.raft.trigger().elect().await;
         }

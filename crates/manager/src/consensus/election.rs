@@ -17,6 +17,7 @@ use super::{Inner, Leadership, RaftTiming, ballots, distance};
 use shimai_io::alarm::Alarm;
 use shimai_io::clock;
 use shimai_io::task::spawn;
+use shimai_io::watched::{WatchReceiver, Watched};
 use shimai_model::time::Instant;
 
 /// The most idle heartbeat intervals for which lease renewals may replace heartbeats.
@@ -73,7 +74,7 @@ impl Inner {
         let RaftTiming { calm_heartbeat, heartbeat, .. } = self.settings.timing;
         let mut last = clock::now();
         while leadership.wait_for(Leadership::is_ours).await.is_ok() {
-            let all_vote = self.raft.metrics().borrow().membership_config.membership().learner_ids().next().is_none();
+            let all_vote = self.membership().membership().learner_ids().next().is_none();
             let farthest = self.farthest_voter();
             let pause = calm_heartbeat.saturating_sub(farthest).max(heartbeat);
             let may_wait =
@@ -82,7 +83,7 @@ impl Inner {
                 () = alarm.at(clock::now() + pause) => {
                     last = clock::now();
                     self.tick();
-                    if !farthest.is_zero() || !*self.channels.has_quorum.borrow() {
+                    if !farthest.is_zero() || !self.channels.has_quorum.current() {
                         spawn(Arc::clone(&self).check_quorum());
                     }
                 }
@@ -105,7 +106,7 @@ impl Inner {
         let RaftTiming { silence: leader_timeout, heartbeat, .. } = self.settings.timing;
         let (mut published_at, mut pause) = (clock::now(), heartbeat);
         let mut leadership = self.channels.leadership.subscribe();
-        let (mut vote, mut voted_at) = (metrics.borrow().vote, None);
+        let (mut vote, mut voted_at) = (metrics.current().vote, None);
         let mut leaderless_since = None;
         loop {
             // Raft publishes metrics on every tick, unless it is waiting for its disk.
@@ -120,7 +121,7 @@ impl Inner {
                 () = sleep(pause) => {}
             }
             let (is_leader, acknowledged, membership) = {
-                let metrics = metrics.borrow();
+                let metrics = metrics.current();
                 if metrics.running_state.is_err() {
                     break;
                 }
@@ -134,7 +135,7 @@ impl Inner {
             let is_alone = configurations.iter().all(|voters| voters.iter().eq([&self.number]));
             let now = clock::now();
             self.transport.set_distance(self.distance());
-            let leader_term = leadership.borrow_and_update().reign;
+            let leader_term = leadership.current_and_update().reign;
             self.record_majority_contact(leader_term.and_then(|it| self.candidacy.started_at(it.id.term)));
             let last_contact = match is_leader {
                 true if is_alone => self.record_majority_contact(Some(now)),
@@ -157,7 +158,7 @@ impl Inner {
     /// Whether this member may start an election now. `voted_at` is when it voted in an election that is still open.
     fn may_campaign(&self, sets: &[BTreeSet<u64>], leaderless_since: Instant, voted_at: Option<Instant>) -> bool {
         let (now, peers, round_trips) = (clock::now(), self.transport.peers(), self.transport.round_trips());
-        let (state, voters) = (Arc::clone(&self.state.borrow()), ballots::count(sets.iter().flatten().copied()));
+        let (state, voters) = (self.state.current(), ballots::count(sets.iter().flatten().copied()));
         let (mut leaderless, mut has_nearer_peer) = (BTreeMap::new(), false);
         for (name, member) in state.members.iter().filter(|(_, member)| voters.contains_key(&member.number)) {
             if let Some(peer) = peers.get(name).filter(|peer| peer.is_up() && !peer.has_leader) {

@@ -19,6 +19,7 @@ use crate::transport::{LocalIdentity, Transport};
 use shimai_cluster::state::{Entry, Member, Refusal};
 use shimai_io::alarm::Alarm;
 use shimai_io::task::boxed;
+use shimai_io::watched::{WatchReceiver, Watched};
 use shimai_model::time::Instant;
 
 /// The member's Raft instance and its tasks, for one membership epoch.
@@ -48,7 +49,7 @@ impl RaftInstance {
         };
         let heartbeat = settings.timing.heartbeat;
         let superseded = channels.is_superseded.clone();
-        let listen = channels.listen.borrow().clone();
+        let listen = channels.listen.current();
         let (transport, requests) =
             Transport::start(tls, local_identity, &listen, heartbeat, superseded, log.is_stalled())?;
         let transport = Arc::new(transport);
@@ -72,10 +73,10 @@ impl RaftInstance {
             Arc::clone(&ticks).scope(Raft::new(head.number, config, network, log.clone(), machine.clone())).await;
         let raft = raft.map_err(|error| StartError::Log(Box::new(error)))?;
         // No peer is accepted before this. Until the log has caught up, use the member list from the time of joining.
-        let known = state.borrow().members.clone();
+        let known = state.current().members.clone();
         let known = if has_reached(&known, head.number) { known } else { head.members };
-        transport.require_catalog_of(&state.borrow());
-        transport.update_members(&channels.new_addresses.borrow().added_to(&known));
+        transport.require_catalog_of(&state.current());
+        transport.update_members(&channels.new_addresses.current().added_to(&known));
         members.send_replace(known);
         let inner = Arc::new(Inner {
             settings,
@@ -136,10 +137,10 @@ impl Inner {
         let mut state = self.state.clone();
         let mut new_addresses = self.channels.new_addresses.subscribe();
         new_addresses.mark_changed();
-        let (mut known, mut has_caught_up) = (members.borrow().clone(), false);
+        let (mut known, mut has_caught_up) = (members.current(), false);
         let mut seen_number = None;
         loop {
-            let latest = Arc::clone(&state.borrow_and_update());
+            let latest = state.current_and_update();
             self.transport.require_catalog_of(&latest);
             has_caught_up |= has_reached(&latest.members, self.number);
             let is_new = has_caught_up && !latest.members.is_empty() && known != latest.members;
@@ -147,16 +148,16 @@ impl Inner {
                 known.clone_from(&latest.members);
             }
             if seen_number.replace(latest.last_number) != Some(latest.last_number) || is_new {
-                let all = with_newcomers(&known, latest.last_number, &reported.borrow());
+                let all = with_newcomers(&known, latest.last_number, &reported.current());
                 members.send_replace(all.clone());
-                self.transport.update_members(&new_addresses.borrow().added_to(&all));
+                self.transport.update_members(&new_addresses.current().added_to(&all));
             }
             drop(latest);
             tokio::select! {
                 result = state.changed() => if result.is_err() { return },
                 Ok(()) = reported.changed() => seen_number = None,
                 Ok(()) = new_addresses.changed() => {
-                    self.transport.update_members(&new_addresses.borrow().added_to(&members.borrow()));
+                    self.transport.update_members(&new_addresses.current().added_to(&members.current()));
                 }
             }
         }

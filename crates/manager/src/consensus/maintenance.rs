@@ -16,6 +16,7 @@ use super::Inner;
 use shimai_cluster::limits;
 use shimai_io::priority_thread::run_at_normal_priority;
 use shimai_io::task::spawn_blocking;
+use shimai_io::watched::Watched;
 
 /// How often the store's files are compared with what was written. The log is also checked before each write.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -93,12 +94,12 @@ impl Inner {
     pub(super) async fn compact_log(self: Arc<Self>) {
         let (mut index, mut metrics) = (self.index.clone(), self.raft.metrics());
         while index.changed().await.is_ok() {
-            let before = metrics.borrow().snapshot;
+            let before = metrics.current().snapshot;
             if !self.log.is_large() || self.raft.trigger().snapshot().await.is_err() {
                 continue;
             }
             let _ = timeout(SNAPSHOT_TIMEOUT, metrics.wait_for(|metrics| metrics.snapshot != before)).await;
-            let Some(snapshot) = metrics.borrow().snapshot else { continue };
+            let Some(snapshot) = metrics.current().snapshot else { continue };
             let is_replicated = |metrics: &RaftMetrics<u64, EmptyNode>| {
                 metrics.replication.iter().flatten().all(|(_, matched)| *matched >= Some(snapshot))
             };

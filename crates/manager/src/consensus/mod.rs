@@ -59,6 +59,7 @@ use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId,
 use shimai_io::clock;
 use shimai_io::task::boxed;
 use shimai_io::tcp::SocketError;
+use shimai_io::watched::Watched;
 use shimai_model::time::Instant;
 pub use term::{LeaderTerm, Leadership};
 pub use timing::RaftTiming;
@@ -350,7 +351,7 @@ impl Consensus {
     /// The current cluster state.
     #[must_use]
     pub fn latest(&self) -> Arc<ClusterState> {
-        Arc::clone(&self.inner().state.borrow())
+        self.inner().state.current()
     }
 
     /// Subscribes to the entries that this member applies from now on. Each arrives after the state that it produced.
@@ -483,7 +484,7 @@ impl Consensus {
     /// # Errors
     /// There is no leader, or the outcome is unknown.
     pub async fn readdress(&self, node: &str, addresses: Vec<SocketAddr>) -> Result<Result<(), Refusal>, ProposeError> {
-        let member = self.inner().state.borrow().members.get(node).cloned();
+        let member = self.inner().state.current().members.get(node).cloned();
         let Some(member) = member else { return Ok(Err(Refusal::Unknown(node.to_owned()))) };
         self.propose(Entry::Admit { node: node.to_owned(), member: Member { addresses, ..member } }).await
     }
@@ -503,7 +504,7 @@ impl Consensus {
     /// Whether the local log has a matching entry that is not applied yet. Other members may have applied it.
     pub fn is_pending(&self, matches: impl Fn(&Entry) -> bool) -> bool {
         let inner = self.inner();
-        let next = inner.index.borrow().map_or(0, |applied| applied + 1);
+        let next = inner.index.current().map_or(0, |applied| applied + 1);
         inner.log.any_since(next, matches)
     }
 
@@ -518,16 +519,16 @@ impl Consensus {
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         let inner = self.inner();
-        let of_store = inner.channels.store_failure.borrow().clone();
+        let of_store = inner.channels.store_failure.current();
         let of_store = of_store.or_else(|| {
             self.is_store_stalled().then(|| "the state directory of this node does not respond".to_owned())
         });
-        of_store.or_else(|| inner.raft.metrics().borrow().running_state.as_ref().err().map(ToString::to_string))
+        of_store.or_else(|| inner.raft.metrics().current().running_state.as_ref().err().map(ToString::to_string))
     }
 
     /// Whether a write to the log is overdue. The other members cannot reach this one until it completes.
     pub(crate) fn is_store_stalled(&self) -> bool {
-        *self.inner().log.is_stalled().borrow()
+        self.inner().log.is_stalled().current()
     }
 
     /// The cause, once this member's store has failed. The member has then closed its connections, and takes part again only
@@ -548,20 +549,24 @@ impl Inner {
         self.transport.peers().get(node).is_some_and(|peer| peer.is_up() || peer.is_unchecked)
     }
 
+    /// Raft's current voters and learners.
+    fn membership(&self) -> Arc<openraft::StoredMembership<u64, openraft::EmptyNode>> {
+        self.raft.metrics().with_current(|metrics| Arc::clone(&metrics.membership_config))
+    }
+
     fn other_half(&self) -> Option<String> {
-        let membership = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        let membership = self.membership();
         let other = ballots::other_half(membership.membership().get_joint_config(), self.number)?;
-        let state = self.state.borrow();
+        let state = self.state.current();
         state.members.iter().find(|(_, member)| member.number == other).map(|(name, _)| name.clone())
     }
 
     fn members(&self) -> BTreeMap<String, MemberStatus> {
         let mut peers = self.transport.peers();
-        let metrics = self.raft.metrics();
-        let voters = ballots::count(metrics.borrow().membership_config.voter_ids());
-        let state = Arc::clone(&self.state.borrow());
+        let voters = ballots::count(self.membership().voter_ids());
+        let state = self.state.current();
         // The leader decides which members are online, so it must not rely on the log for that.
-        let is_follower = !self.channels.leadership.borrow().is_ours();
+        let is_follower = !self.channels.leadership.current().is_ours();
         let status = |(name, member): (&String, &Member)| {
             let peer = peers.remove(name).unwrap_or_default();
             let (last_contact, start) = match *name == self.node {

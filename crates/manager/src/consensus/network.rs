@@ -30,6 +30,7 @@ use crate::transport::{CallError, Transport};
 use shimai_cluster::state::{Entry, Member};
 use shimai_io::clock;
 use shimai_io::task::{spawn, spawn_blocking};
+use shimai_io::watched::Watched;
 
 /// The network implementation for openraft.
 #[derive(Clone, Debug)]
@@ -127,7 +128,7 @@ impl BallotClient {
         let last_contact = self.node().and_then(|node| self.network.transport.last_contact(&node));
         let is_recipient_silent =
             last_contact.is_none_or(|last_contact| clock::now().since(last_contact) >= self.network.timing.silence);
-        encode(&Append { request, has_majority: *self.network.has_majority.borrow(), is_recipient_silent })
+        encode(&Append { request, has_majority: self.network.has_majority.current(), is_recipient_silent })
     }
 
     /// Sends the entries up to `last` unless they are in flight already, and returns the first reply that covers any of them.
@@ -210,7 +211,7 @@ impl BallotClient {
 
     /// The name of the member that owns the target ballot.
     fn node(&self) -> Option<String> {
-        let members = self.network.members.borrow();
+        let members = self.network.members.current();
         members.iter().find(|(_, member)| member.number == ballots::member(self.target)).map(|(name, _)| name.clone())
     }
 

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use super::Inner;
 use crate::transport::Lane;
 use shimai_cluster::state::Member;
+use shimai_io::watched::Watched;
 
 /// The topic that asks for the member list. Releases up to 0.2.0 refuse it.
 pub(super) const MEMBER_LIST: &str = "members";
@@ -29,7 +30,7 @@ impl Inner {
         while quorum.wait_for(|has_quorum| !has_quorum).await.is_ok() {
             sleep(INTERVAL).await;
             for (node, peer) in self.transport.peers() {
-                if !peer.has_leader || *quorum.borrow() {
+                if !peer.has_leader || quorum.current() {
                     continue;
                 }
                 let reply = self.transport.request(&node, Lane::Bulk, MEMBER_LIST, Vec::new(), INTERVAL).await;

@@ -14,6 +14,7 @@ use shimai_cluster::log_command::check_proposal;
 use shimai_cluster::state::{Entry, Refusal};
 use shimai_io::clock;
 use shimai_io::task::boxed;
+use shimai_io::watched::{WatchReceiver, Watched};
 
 /// The timeout for a proposal, after which its outcome is reported as unknown.
 pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,7 +80,7 @@ impl Inner {
     /// Waits until the entries from the start of this leadership are applied. A leader that restarts and resumes in the
     /// same term may have an uncommitted entry, and openraft does not wait for that.
     async fn catch_up(&self, deadline: Deadline) -> Result<(), ConfirmError> {
-        let last_log = self.channels.leadership.borrow().reign.map(|leader_term| leader_term.last_log);
+        let last_log = self.channels.leadership.current().reign.map(|leader_term| leader_term.last_log);
         let rest = deadline.saturating_duration_since(Deadline::now());
         let wait = self.raft.wait(Some(rest));
         let applied = wait.applied_index_at_least(last_log, "the log entries from before this leader's term").await;
@@ -90,7 +91,7 @@ impl Inner {
         let deadline = Deadline::now() + PROPOSAL_TIMEOUT;
         let mut leadership = self.channels.leadership.subscribe();
         loop {
-            let leader = leadership.borrow_and_update().clone();
+            let leader = leadership.current_and_update();
             let response = match &leader.leader {
                 _ if leader.reign.is_some() => self.propose_here(entry.clone()).await,
                 Some(node) => self.propose_to(node, &entry).await,
@@ -151,6 +152,6 @@ impl Inner {
     }
 
     fn has_ended(&self) -> bool {
-        self.raft.metrics().borrow().running_state.is_err()
+        self.raft.metrics().with_current(|metrics| metrics.running_state.is_err())
     }
 }

@@ -8,6 +8,7 @@ use openraft::{EmptyNode, RaftMetrics, ServerState};
 use super::{Inner, leader_id};
 use shimai_cluster::state::LeaderId;
 use shimai_io::clock;
+use shimai_io::watched::WatchReceiver;
 use shimai_model::time::Instant;
 
 /// The current leader, as far as this member knows.
@@ -57,11 +58,11 @@ impl Inner {
         let mut earlier = self.since;
         loop {
             let (seen @ (term, leader, is_ours), last_log) = {
-                let metrics = metrics.borrow_and_update();
+                let metrics = metrics.current_and_update();
                 (leadership_in(&metrics), metrics.last_log_index.unwrap_or_default())
             };
             let leader = leader.and_then(|number| {
-                let state = state.borrow_and_update();
+                let state = state.current_and_update();
                 state.members.iter().find(|(_, member)| member.number == number).map(|(name, _)| name.clone())
             });
             let id = leader_id(term, self.number);

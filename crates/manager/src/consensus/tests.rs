@@ -23,6 +23,7 @@ use shimai_cluster::history::Report;
 use shimai_cluster::state::Revision;
 use shimai_cluster::status::Timestamp;
 use shimai_io::task::spawn;
+use shimai_io::watched::Watched;
 
 /// A timeout that is reached only if the event never happens.
 const LONG_TIMEOUT: Duration = Duration::from_secs(120);
@@ -141,8 +142,7 @@ impl Node {
         block_on(async {
             let deadline = Deadline::now() + LONG_TIMEOUT;
             while !condition(self.consensus()) {
-                let (members, leadership) =
-                    (self.consensus().members(), self.consensus().leadership().borrow().clone());
+                let (members, leadership) = (self.consensus().members(), self.consensus().leadership().current());
                 assert!(
                     Deadline::now() < deadline,
                     "{}: timed out waiting for: {what}: {leadership:?} {members:#?}",
@@ -171,7 +171,7 @@ impl Node {
 
     fn wait_for_marker(&self, marker: &str) {
         self.wait(marker, |consensus| {
-            let state = consensus.state().borrow().clone();
+            let state = consensus.latest();
             state.status.nodes.get("words").is_some_and(|node| node.attributes.contains_key(marker))
         });
     }
@@ -199,7 +199,7 @@ fn cluster_of(mut nodes: Vec<Node>) -> Vec<Node> {
     let (first, others) = nodes.split_first_mut().expect("there is a founding node");
     joining::create_cluster(first.dir.path(), "test", &first.newcomer()).unwrap();
     first.start();
-    first.wait("leads", |consensus| consensus.leadership().borrow().is_ours());
+    first.wait("leads", |consensus| consensus.leadership().current().is_ours());
     for node in others {
         let token = first.consensus().invite(Invitation { node: None, lasts: LONG_TIMEOUT }).unwrap();
         let token = token.to_string().parse().unwrap();
@@ -217,7 +217,7 @@ fn wait_for_voters(node: &Node, count: usize) {
         let members = consensus.members();
         // While a voter is added, both the old and the new set need a majority.
         let metrics = consensus.inner().raft.metrics();
-        let is_settled = metrics.borrow().membership_config.membership().get_joint_config().len() == 1;
+        let is_settled = metrics.current().membership_config.membership().get_joint_config().len() == 1;
         is_settled && members.len() == count && members.values().all(|member| member.votes > 0)
     });
 }
@@ -225,7 +225,7 @@ fn wait_for_voters(node: &Node, count: usize) {
 fn leader_of(nodes: &[Node]) -> usize {
     let (alive, _) = nodes.iter().enumerate().find(|(_, node)| node.running.is_some()).expect("a node is running");
     let leads = |consensus: &Consensus| {
-        let leader = consensus.leadership().borrow().leader.clone();
+        let leader = consensus.leadership().current().leader;
         nodes.iter().position(|node| Some(node.name) == leader.as_deref() && node.running.is_some())
     };
     nodes[alive].wait("has a running leader", |consensus| leads(consensus).is_some());
@@ -252,12 +252,12 @@ fn three_members_keep_one_log_when_the_leader_is_killed() {
     received.retain(|entry| matches!(entry, Entry::Report(_)));
     received.dedup();
     assert_eq!(received, TRIO.map(|(name, _)| attribute(name)));
-    let states: Vec<_> = nodes.iter().map(|node| node.consensus().state().borrow().clone()).collect();
+    let states: Vec<_> = nodes.iter().map(|node| node.consensus().latest()).collect();
     assert!(states.iter().all(|state| *state == states[0]));
     assert_eq!((states[0].name.as_str(), states[0].charter.number), ("test", 1));
 
     let leader = leader_of(&nodes);
-    let leader_term = nodes[leader].consensus().leadership().borrow().reign.expect("the node is the leader");
+    let leader_term = nodes[leader].consensus().leadership().current().reign.expect("the node is the leader");
     block_on(nodes[leader].consensus().confirm(LONG_TIMEOUT)).unwrap();
     let follower = (leader + 1) % 3;
     assert_eq!(block_on(nodes[follower].consensus().confirm(LONG_TIMEOUT)), Err(ConfirmError::NotLeader));
@@ -273,12 +273,12 @@ fn three_members_keep_one_log_when_the_leader_is_killed() {
     nodes[follower].commit_marker("alone");
     let next = leader_of(&nodes);
     assert_ne!(next, leader);
-    assert!(nodes[next].consensus().leadership().borrow().reign.expect("the node is the leader").id > leader_term.id);
-    let before = nodes[follower].consensus().state().borrow().members[nodes[leader].name].incarnation;
+    assert!(nodes[next].consensus().leadership().current().reign.expect("the node is the leader").id > leader_term.id);
+    let before = nodes[follower].consensus().latest().members[nodes[leader].name].incarnation;
     nodes[leader].start();
     nodes[leader].wait_for_marker("alone");
     nodes[follower].wait("knows of the new incarnation", |consensus| {
-        let start = consensus.state().borrow().members[nodes[leader].name].incarnation;
+        let start = consensus.latest().members[nodes[leader].name].incarnation;
         start > before && start == Some(nodes[leader].consensus().incarnation())
     });
 }
@@ -292,9 +292,7 @@ fn member_with_a_restored_store_is_refused_until_it_rejoins() {
     let backup = files.map(|path| (std::fs::read(&path).unwrap(), path));
     nodes[2].start();
     let start = nodes[2].consensus().incarnation();
-    nodes[0].wait("knows of the incarnation", |consensus| {
-        consensus.state().borrow().members["c"].incarnation == Some(start)
-    });
+    nodes[0].wait("knows of the incarnation", |consensus| consensus.latest().members["c"].incarnation == Some(start));
     nodes[2].stop();
     // Into the same files, so that only the others can tell.
     backup.into_iter().for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());
@@ -304,14 +302,14 @@ fn member_with_a_restored_store_is_refused_until_it_rejoins() {
             consensus.turned_away().get("c").is_some_and(|away| away.why.contains("lacks its incarnation"))
         });
     }
-    nodes[2].wait("learns that its store is superseded", |consensus| *consensus.is_superseded().borrow());
+    nodes[2].wait("learns that its store is superseded", |consensus| consensus.is_superseded().current());
     nodes[0].commit_marker("two are enough");
     nodes[2].stop();
     block_on(joining::rejoin(nodes[2].dir.path(), &[nodes[0].address], None)).unwrap();
     nodes[2].start();
     nodes[2].wait_for_marker("two are enough");
     nodes.iter().for_each(|node| wait_for_voters(node, 3));
-    assert_eq!(nodes[0].consensus().state().borrow().members["c"].number, 4);
+    assert_eq!(nodes[0].consensus().latest().members["c"].number, 4);
 }
 
 #[test]
@@ -320,15 +318,15 @@ fn one_of_two_continues_alone_and_the_other_rejoins_as_a_new_member() {
     nodes[0].commit_marker("together");
     nodes[1].wait_for_marker("together");
     nodes[1].kill();
-    nodes[0].wait("loses quorum without the other node", |consensus| !*consensus.has_quorum().borrow());
-    let (start, leader_term) = (nodes[0].consensus().incarnation(), nodes[0].consensus().leadership().borrow().reign);
+    nodes[0].wait("loses quorum without the other node", |consensus| !consensus.has_quorum().current());
+    let (start, leader_term) = (nodes[0].consensus().incarnation(), nodes[0].consensus().leadership().current().reign);
     let (mut entries, epoch) = (nodes[0].consensus().entries(), Charter { number: 2, random: 5 });
     // Call it twice, as a caller would after an unknown outcome.
     (0..2).for_each(|_| block_on(nodes[0].consensus().go_alone(epoch, Some("b".into()), clock::now())).unwrap());
     nodes[0].commit_marker("alone");
     let consensus = nodes[0].consensus();
     assert_eq!((consensus.charter(), consensus.latest().charter, consensus.incarnation()), (epoch, epoch, start));
-    let now = consensus.leadership().borrow().reign.expect("it leads itself");
+    let now = consensus.leadership().current().reign.expect("it leads itself");
     assert!(
         leader_term.is_none_or(|before| before.number < now.number),
         "the term number must exceed that of the old history"
@@ -338,9 +336,9 @@ fn one_of_two_continues_alone_and_the_other_rejoins_as_a_new_member() {
     assert!(!received.iter().any(is_old), "no event is delivered twice: {received:?}");
 
     nodes[1].start();
-    nodes[1].wait("learns that it is superseded", |consensus| *consensus.is_superseded().borrow());
-    assert!(nodes[1].consensus().leadership().borrow().reign.is_none());
-    assert!(!*nodes[0].consensus().is_superseded().borrow());
+    nodes[1].wait("learns that it is superseded", |consensus| consensus.is_superseded().current());
+    assert!(nodes[1].consensus().leadership().current().reign.is_none());
+    assert!(!nodes[0].consensus().is_superseded().current());
     nodes[1].stop();
     block_on(joining::rejoin(nodes[1].dir.path(), &[nodes[0].address], None)).unwrap();
     nodes[1].start();
@@ -455,7 +453,7 @@ fn a_vote_or_a_heartbeat_of_an_older_term_is_refused() {
 
     let mut nodes = cluster(&TRIO);
     let first = leader_of(&nodes);
-    let old = nodes[first].consensus().inner().raft.metrics().borrow().vote;
+    let old = nodes[first].consensus().inner().raft.metrics().current().vote;
     nodes[first].kill();
     let second = leader_of(&nodes);
     nodes[second].commit_marker("later");
@@ -476,7 +474,7 @@ fn a_vote_or_a_heartbeat_of_an_older_term_is_refused() {
         serde_json::from_slice(&send_request("append", serde_json::to_vec(&heartbeat).unwrap())).unwrap();
     assert!(matches!(reply, AppendEntriesResponse::HigherVote(vote) if vote > old), "{reply:?}");
 
-    let log = former.raft.metrics().borrow().last_applied;
+    let log = former.raft.metrics().current().last_applied;
     let request = VoteRequest::new(Vote { committed: false, ..old }, log);
     let reply: VoteResponse<u64> =
         serde_json::from_slice(&send_request("vote", serde_json::to_vec(&request).unwrap())).unwrap();
@@ -505,7 +503,7 @@ fn configure(consensus: &Consensus, round: usize) -> (Vec<String>, Vec<String>) 
     for count in 0..12 {
         let message = format!("{} {round} {count}", consensus.node());
         loop {
-            let from = consensus.state().borrow().revision();
+            let from = consensus.latest().revision();
             let (by, configuration) = (String::new(), Configuration::default());
             let revision = Revision { number: 0, at: Timestamp(0), by, sentence: message.clone(), configuration };
             match block_on(consensus.propose(Entry::Configure { from, revision })) {
@@ -531,8 +529,8 @@ fn proposal_results_match_the_log_while_leaders_are_killed() {
         std::thread::scope(|scope| {
             let work: Vec<_> =
                 others.iter().map(|consensus| scope.spawn(move || configure(consensus, round))).collect();
-            let started_at = nodes[leader].consensus().state().borrow().revision();
-            nodes[leader].wait("commits entries", |consensus| consensus.state().borrow().revision() > started_at + 5);
+            let started_at = nodes[leader].consensus().latest().revision();
+            nodes[leader].wait("commits entries", |consensus| consensus.latest().revision() > started_at + 5);
             nodes[leader].kill();
             for (acknowledged, open) in work.into_iter().map(|work| work.join().unwrap()) {
                 done.extend(acknowledged);
@@ -544,7 +542,7 @@ fn proposal_results_match_the_log_while_leaders_are_killed() {
     nodes[0].commit_marker("the end");
     for node in &nodes {
         node.wait_for_marker("the end");
-        let state = node.consensus().state().borrow().clone();
+        let state = node.consensus().latest();
         let mut written: Vec<&String> = state.revisions.iter().map(|revision| &revision.sentence).collect();
         let missing: Vec<_> = done.iter().filter(|message| !written.contains(message)).collect();
         assert!(missing.is_empty(), "acknowledged but missing: {missing:?}");
@@ -562,14 +560,14 @@ fn new_member_gets_a_snapshot_after_the_log_is_purged() {
     nodes[0].commit_marker("early");
     let leader = leader_of(&nodes);
     let raft = nodes[leader].consensus().inner().raft.clone();
-    let last = raft.metrics().borrow().last_applied.unwrap().index;
+    let last = raft.metrics().current().last_applied.unwrap().index;
     block_on(raft.trigger().snapshot()).unwrap();
     nodes[leader].wait("has a Raft snapshot", |consensus| {
-        consensus.inner().raft.metrics().borrow().snapshot.is_some_and(|snapshot| snapshot.index >= last)
+        consensus.inner().raft.metrics().current().snapshot.is_some_and(|snapshot| snapshot.index >= last)
     });
     block_on(raft.trigger().purge_log(last)).unwrap();
     nodes[leader].wait("has purged its log", |consensus| {
-        consensus.inner().raft.metrics().borrow().purged.is_some_and(|purged| purged.index >= last)
+        consensus.inner().raft.metrics().current().purged.is_some_and(|purged| purged.index >= last)
     });
     drop(raft);
     let mut late = Node::new("c", MemberKind::Arbiter);
@@ -620,7 +618,7 @@ fn a_leader_whose_disk_fails_is_replaced_and_says_why() {
     nodes[leader].wait("has failed", |consensus| consensus.failure().is_some());
     nodes[(leader + 1) % 3].commit_marker("on");
     nodes[leader].wait("is no longer the leader", |consensus| {
-        !consensus.leadership().borrow().is_ours() && !*consensus.has_quorum().borrow()
+        !consensus.leadership().current().is_ours() && !consensus.has_quorum().current()
     });
 }
 
@@ -633,7 +631,7 @@ fn second_path_takes_over_and_an_isolated_member_starts_no_election() {
     });
     let nodes = cluster_of(nodes.into());
     let leader = leader_of(&nodes);
-    let (leader_term, other) = (nodes[leader].consensus().leadership().borrow().reign, &nodes[(leader + 1) % 3]);
+    let (leader_term, other) = (nodes[leader].consensus().leadership().current().reign, &nodes[(leader + 1) % 3]);
     let cut = |proxy: usize, passes_requests| {
         other.proxies[proxy].passes_requests.send(passes_requests).expect("the proxy is running")
     };
@@ -650,10 +648,10 @@ fn second_path_takes_over_and_an_isolated_member_starts_no_election() {
 
     // No member can connect to it now, but it can still connect to them.
     cut(1, false);
-    other.wait("loses contact with the leader", |consensus| !*consensus.has_quorum().borrow());
+    other.wait("loses contact with the leader", |consensus| !consensus.has_quorum().current());
     nodes[leader].commit_marker("without it");
     block_on(async { sleep(3 * timing.election.1).await });
-    let voted = other.consensus().inner().raft.metrics().borrow().vote;
+    let voted = other.consensus().inner().raft.metrics().current().vote;
     assert_ne!(
         voted.leader_id().node_id,
         other.consensus().inner().number,
@@ -662,7 +660,7 @@ fn second_path_takes_over_and_an_isolated_member_starts_no_election() {
     cut(0, true);
     cut(1, true);
     other.wait_for_marker("without it");
-    assert_eq!(nodes[leader].consensus().leadership().borrow().reign, leader_term);
+    assert_eq!(nodes[leader].consensus().leadership().current().reign, leader_term);
 }
 
 #[test]
@@ -675,9 +673,9 @@ fn follower_whose_replies_are_lost_has_no_quorum() {
     let leads_too_long = || {
         let leader = leader_of(&nodes);
         let (leader, other) = (&nodes[leader], &nodes[(leader + 1) % 3]);
-        other.wait("has a quorum", |consensus| *consensus.has_quorum().borrow());
+        other.wait("has a quorum", |consensus| consensus.has_quorum().current());
         other.proxies[0].passes_replies.send_replace(false);
-        other.wait("misses a leader that hears it", |consensus| !*consensus.has_quorum().borrow());
+        other.wait("misses a leader that hears it", |consensus| !consensus.has_quorum().current());
         let received = leader.consensus().members()[other.name].heard.expect("it was heard");
         let led_for = other.consensus().majority_heard();
         other.proxies[0].passes_replies.send_replace(true);
@@ -731,7 +729,7 @@ fn member_with_two_of_three_votes_has_quorum_and_its_peer_does_not() {
     nodes[0].start();
     nodes[0].wait_for_marker("elected by its own votes");
     nodes[1].kill();
-    nodes[0].wait("loses quorum without the other node", |consensus| !*consensus.has_quorum().borrow());
+    nodes[0].wait("loses quorum without the other node", |consensus| !consensus.has_quorum().current());
     assert_eq!(nodes[0].consensus().other_half(), None, "the node may lack entries that the other one committed");
     nodes[1].start();
     set_votes(&nodes, "b", 1);
@@ -743,7 +741,7 @@ fn follower_of_a_leader_without_a_majority_has_no_quorum() {
     let mut nodes = cluster(&["a", "b", "c", "d"].map(|name| (name, MemberKind::Node)));
     let leader = leader_of(&nodes);
     nodes.swap(0, leader);
-    nodes[1].wait("has a quorum", |consensus| *consensus.has_quorum().borrow());
+    nodes[1].wait("has a quorum", |consensus| consensus.has_quorum().current());
     nodes[2..].iter_mut().for_each(Node::kill);
-    nodes[1].wait("has no quorum with half of the votes", |consensus| !*consensus.has_quorum().borrow());
+    nodes[1].wait("has no quorum with half of the votes", |consensus| !consensus.has_quorum().current());
 }

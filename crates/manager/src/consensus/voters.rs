@@ -18,6 +18,7 @@ use super::{Consensus, Inner, Leadership, ballots};
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_cluster::voting::{self, Votes};
 use shimai_io::clock;
+use shimai_io::watched::{WatchReceiver, Watched};
 
 /// The timeout for one voter change, after which the state is examined again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -98,16 +99,16 @@ impl Inner {
         loop {
             sleep(self.settings.timing.election.1).await;
             let _ = leadership.wait_for(Leadership::is_ours).await;
-            let state = Arc::clone(&states.borrow_and_update());
+            let state = states.current_and_update();
             let view = self.voting_view(&state);
-            let step = next_step(&state, &view, &metrics.borrow());
+            let step = next_step(&state, &view, &metrics.current());
             if step.is_none()
                 && let Some(node) = self.better_leader(&state, &view, false)
             {
                 self.transfer_leadership(&node).await;
                 continue;
             }
-            let has_learners = metrics.borrow().membership_config.membership().learner_ids().next().is_some();
+            let has_learners = self.membership().membership().learner_ids().next().is_some();
             match step {
                 None if !has_learners && view.is_settled() => _ = timeout(CHANGE_TIMEOUT, states.changed()).await,
                 None => {}
@@ -134,13 +135,13 @@ impl Inner {
     fn voting_view(&self, state: &ClusterState) -> VotingView {
         let is_committed = {
             let metrics = self.raft.metrics();
-            let metrics = metrics.borrow();
+            let metrics = metrics.current();
             let stored = &metrics.membership_config;
             stored.membership().get_joint_config().len() == 1 && *stored.log_id() <= metrics.last_applied
         };
         let (now, members) = (clock::now(), self.members());
         // A leader that has just started has had no time to reach the others.
-        let elected_at = self.channels.leadership.borrow().reign.map(|leader_term| leader_term.since);
+        let elected_at = self.channels.leadership.current().reign.map(|leader_term| leader_term.since);
         let (mut current, mut present, mut available) = (Votes::new(), BTreeSet::new(), BTreeSet::new());
         for (name, member) in members {
             let is_present = member.heard.is_some_and(|at| now.since(at) < ABSENT_AFTER);
@@ -152,7 +153,7 @@ impl Inner {
         }
         let mut wanted = voting::choose(state, &current, &available);
         // A leader of an earlier release, which reports no distance, gives every member its votes.
-        let leader = self.channels.leadership.borrow().leader.clone();
+        let leader = self.channels.leadership.current().leader;
         let leader = leader.and_then(|name| self.transport.peers().remove(&name));
         if leader.is_some_and(|peer| peer.has_leader && peer.distance.is_none()) {
             wanted.iter_mut().for_each(|(name, votes)| *votes = state.votes_of(name));
@@ -163,7 +164,7 @@ impl Inner {
     /// The voter that should lead instead of this member, because this one is far from the majority or is to lose its vote. Members
     /// of earlier releases report no distance, and cannot be asked.
     fn better_leader(&self, state: &ClusterState, view: &VotingView, is_exiting: bool) -> Option<String> {
-        let (metrics, since) = (self.raft.metrics().borrow().clone(), self.channels.leadership.borrow().reign?.since);
+        let (metrics, since) = (self.raft.metrics().current(), self.channels.leadership.current().reign?.since);
         let candidates = self.transport.peers().into_iter().filter_map(|(name, peer)| {
             let matching = (*metrics.replication.as_ref()?.get(&state.members.get(&name)?.number)?)?;
             let keeps_vote = *view.current.get(&name)? > 0 && *view.wanted.get(&name)? > 0;
@@ -178,8 +179,8 @@ impl Inner {
     }
 
     fn stays_member(&self, change: &ChangeMembers<u64, EmptyNode>) -> bool {
-        let wanted = wanted_nodes(&self.state.borrow());
-        let membership = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        let wanted = wanted_nodes(&self.state.current());
+        let membership = self.membership();
         match change {
             ChangeMembers::RemoveVoters(voters) => voters.is_subset(&wanted),
             ChangeMembers::ReplaceAllVoters(_) => membership.voter_ids().all(|voter| wanted.contains(&voter)),

@@ -13,6 +13,7 @@ use crate::identity::{Authority, IdentityError, fingerprint, fingerprint_of_pem,
 use shimai_cluster::state::{Entry, Member, MemberKind, Refusal};
 use shimai_io::clock;
 use shimai_io::random::fill_random;
+use shimai_io::watched::Watched;
 use shimai_model::time::Instant;
 
 /// The maximum number of unexpired tokens.
@@ -124,7 +125,7 @@ impl Consensus {
         let mut secret = [0; 16];
         fill_random(&mut secret)?;
         let secret = hexadecimal(&secret);
-        let state = inner.state.borrow().clone();
+        let state = inner.state.current();
         let addresses = state.members.get(&inner.node).map(|member| member.addresses.clone()).unwrap_or_default();
         inner.channels.invitations.open(&secret, invitation)?;
         let is_tight = inner.settings.timing == RaftTiming::TIGHT;
@@ -147,7 +148,7 @@ impl Inner {
         let JoinRequest { newcomer, secret, request } = join_request;
         let authority = Authority::read(&self.settings.folder)?;
         let may_replace = self.channels.invitations.redeem(secret, &newcomer.node, &key_fingerprint(request)?)?;
-        if !may_replace && self.state.borrow().members.contains_key(&newcomer.node) {
+        if !may_replace && self.state.current().members.contains_key(&newcomer.node) {
             return Err(AdmissionError::Taken(newcomer.node.clone()));
         }
         let certificate = authority.sign(&newcomer.node, request)?;
@@ -175,7 +176,7 @@ impl Inner {
             // This member is about to become the only voter, and admits the other one at its next attempt.
             return Err(ProposeError::NoLeader.into());
         }
-        let member = self.state.borrow().members.get(node).cloned();
+        let member = self.state.current().members.get(node).cloned();
         let member = member.ok_or_else(|| Refusal::Unknown(node.to_owned()))?;
         let addresses: Vec<SocketAddr> = rejoin_request.addresses.clone().unwrap_or(member.addresses);
         let newcomer = NewMember { node: node.to_owned(), kind: member.kind, addresses };
@@ -189,7 +190,7 @@ impl Inner {
         let mut member = Member { number: 0, kind, addresses, fingerprint, incarnation: None };
         let mut attempt = 0;
         loop {
-            member.number = self.state.borrow().last_number + 1;
+            member.number = self.state.current().last_number + 1;
             let entry = Entry::Admit { node: newcomer.node.clone(), member: member.clone() };
             match self.propose(entry).await? {
                 Ok(()) => return Ok(member.number),
@@ -200,7 +201,7 @@ impl Inner {
     }
 
     fn join_reply(&self, number: u64, certificates: Option<MemberCertificates>) -> JoinReply {
-        let members = self.state.borrow().members.clone();
+        let members = self.state.current().members.clone();
         JoinReply { number, epoch: self.epoch, members, certificates }
     }
 }

@@ -14,6 +14,7 @@ use shimai_cluster::policy::{self, PolicyInput};
 use shimai_cluster::state::Entry;
 use shimai_io::clock;
 use shimai_io::task::{boxed, spawn, spawn_blocking};
+use shimai_io::watched::Watched;
 use shimai_model::ids::Ticket;
 
 /// The number of attempts to send a request to an unreachable node. A connection is made within a second of its
@@ -115,7 +116,7 @@ impl MemberTask {
     }
 
     fn leader(&self) -> Option<String> {
-        self.consensus.leadership().borrow().leader.clone()
+        self.consensus.leadership().current().leader
     }
 
     /// Queues a step of a lease renewal for the controller.

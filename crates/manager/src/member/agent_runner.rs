@@ -18,6 +18,7 @@ use shimai_cluster::state::Entry;
 use shimai_cluster::status::code;
 use shimai_io::clock;
 use shimai_io::task::spawn;
+use shimai_io::watched::Watched;
 use shimai_model::time::Instant;
 
 /// The marker file that shows that an agent was called since boot.
@@ -206,7 +207,7 @@ async fn acquire_addresses(
 ) -> OcfResult {
     let started_at = clock::now();
     loop {
-        let lease = Lease::Until(*lease_end.borrow());
+        let lease = Lease::Until(lease_end.current());
         let report = addresses.start(service, parameters, lease).await;
         if report.code == code::OK || clock::now().since(started_at) >= START_RETRY_WINDOW {
             return report;

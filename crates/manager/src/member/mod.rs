@@ -54,6 +54,7 @@ use shimai_cluster::state::{ClusterState, Entry};
 use shimai_io::alarm::Alarm;
 use shimai_io::clock;
 use shimai_io::task::spawn;
+use shimai_io::watched::{WatchReceiver, Watched};
 use shimai_model::copies::{CopyReport, GrantView};
 use shimai_model::time::Instant;
 pub(super) use thread::ControllerThread;
@@ -202,11 +203,11 @@ impl MemberTask {
         let (mut states, mut leaders, mut quorum) = (consensus.state(), consensus.leadership(), consensus.has_quorum());
         let (node, incarnation) = (consensus.node().to_owned(), consensus.incarnation());
         let is_untouched = !host.run.join(agent_runner::CALLED_MARKER).exists();
-        let alerting = alerting::Alerting::start(&states.borrow(), results);
+        let alerting = alerting::Alerting::start(&states.current(), results);
         let own = Grantee { node: node.clone(), incarnation };
         let controller = Controller::new(node.clone(), incarnation, timing, is_untouched).with_background_planning();
         let mut member = Self {
-            state: clone_watched(&mut states),
+            state: states.current_and_update(),
             controller: resumption.into_iter().fold(controller, Controller::with_resumption),
             grant_views,
             consensus,
@@ -239,19 +240,19 @@ impl MemberTask {
         };
         member.apply_configuration();
         member.watch_definitions();
-        member.on_quorum(clone_watched(&mut quorum));
-        member.on_leader(&clone_watched(&mut leaders));
+        member.on_quorum(quorum.current_and_update());
+        member.on_leader(&leaders.current_and_update());
         let mut overtaken = VecDeque::<MemberCall>::new();
         loop {
             let deadline = member.controller.next_deadline();
             tokio::select! {
                 Some(event) = inbox.recv() => {
                     // Refresh the state, so that it includes whatever the event confirms or reports as committed.
-                    member.state = Arc::clone(&states.borrow_and_update());
+                    member.state = states.current_and_update();
                     member.on_event(event);
                 }
                 Some(event) = lease_inbox.recv() => {
-                    member.state = Arc::clone(&states.borrow_and_update());
+                    member.state = states.current_and_update();
                     member.notify_controller(event);
                 }
                 applied = entries.recv() => match applied {
@@ -271,11 +272,11 @@ impl MemberTask {
                 Some(request) = requests.recv() => member.on_request(request),
                 Some(report) = reports.recv() => member.on_fencing(report),
                 Ok(()) = states.changed() => {}
-                Ok(()) = leaders.changed() => member.on_leader(&clone_watched(&mut leaders)),
+                Ok(()) = leaders.changed() => member.on_leader(&leaders.current_and_update()),
                 Ok(()) = quorum.changed() => {
                     // Quorum triggers a lease renewal, which must go to the current leader.
-                    member.on_leader(&clone_watched(&mut leaders));
-                    member.on_quorum(clone_watched(&mut quorum));
+                    member.on_leader(&leaders.current_and_update());
+                    member.on_quorum(quorum.current_and_update());
                 }
                 () = alarm.at(deadline) => {}
             }
@@ -302,7 +303,7 @@ impl MemberTask {
                 member.controller.on_copy_report(&resource, report);
             }
             // This marks the state as seen, so that it does not cause another call of `settle`.
-            member.state = clone_watched(&mut states);
+            member.state = states.current_and_update();
             member.settle();
         }
     }
@@ -515,9 +516,4 @@ impl MemberTask {
             }
         });
     }
-}
-
-/// Clones a watched value, so that no read lock is held. A second read lock would deadlock behind a waiting writer.
-fn clone_watched<T: Clone>(watched: &mut watch::Receiver<T>) -> T {
-    watched.borrow_and_update().clone()
 }

@@ -28,6 +28,7 @@ use shimai_cluster::state::{Charter, Entry, MemberKind};
 use shimai_io::clock;
 use shimai_io::random::random_u64;
 use shimai_io::task::{spawn, spawn_blocking};
+use shimai_io::watched::Watched;
 use shimai_model::time::Instant;
 
 /// How long the node with less to lose waits before it fences its peer. It exceeds what most power switches need;
@@ -142,7 +143,7 @@ impl MemberTask {
 
     /// A member whose store has failed hears nobody, and must not fence or outvote a peer that is healthy.
     fn has_store_failed(&self) -> bool {
-        self.consensus.store_failure().borrow().is_some()
+        self.consensus.store_failure().current().is_some()
     }
 
     /// Becomes the only voter if the other one has lost its store and no tie-breaker is about to decide.

@@ -23,6 +23,7 @@ use super::{StoreError, Types, from_json, lock_ignoring_poison};
 use shimai_cluster::state::{ClusterState, Entry, LeaderId, Refusal};
 use shimai_io::priority_thread::run_at_normal_priority;
 use shimai_io::task::spawn_blocking;
+use shimai_io::watched::Watched;
 
 /// The pause before a snapshot that could not be written is tried again.
 const SAVE_RETRY: Duration = Duration::from_secs(2);
@@ -217,7 +218,7 @@ impl RaftStateMachine<Types> for StateMachine {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (mut position, published) = (self.position(), Arc::clone(&self.state.borrow()));
+        let (mut position, published) = (self.position(), self.state.current());
         let mut spare = lock_ignoring_poison(&self.spare);
         let mut state = spare.take().and_then(|it| it.catch_up(&published)).unwrap_or_else(|| Arc::clone(&published));
         let (mut replies, mut applied, mut batch) = (Vec::new(), Vec::new(), Vec::new());
@@ -254,7 +255,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let AppliedPosition { last, membership } = self.position();
         let snapshot_id = last.map_or_else(|| "0".to_owned(), |last| last.to_string());
         let meta = SnapshotMeta { last_log_id: last, last_membership: membership, snapshot_id };
-        SnapshotBuilder { meta, state: Arc::clone(&self.state.borrow()), file: Arc::clone(&self.file) }
+        SnapshotBuilder { meta, state: self.state.current(), file: Arc::clone(&self.file) }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {

@@ -7,6 +7,7 @@ use openraft::EntryPayload;
 use super::journal::{Journal, LogChange, MemoryLog};
 use super::{DirectoryLock, StateMachine, StoreError, lock_directory, new_epoch_changes, read_log};
 use shimai_cluster::state::{Charter, ClusterState, Entry, LeaderId, Member};
+use shimai_io::watched::Watched;
 
 /// A locked store, and the state after its last entry.
 #[derive(Debug)]
@@ -25,8 +26,8 @@ impl StoppedStore {
         let (lock, path) = (lock_directory(dir)?, dir.join("log"));
         let (journal, log) = read_log(dir)?;
         let machine = StateMachine::open(dir, log.header.number, log.purged)?;
-        let mut state = ClusterState::clone(&machine.state().borrow());
-        let next = machine.index().borrow().map_or(0, |applied| applied + 1);
+        let mut state = ClusterState::clone(&machine.state().current());
+        let next = machine.index().current().map_or(0, |applied| applied + 1);
         for (_, entry) in log.entries.range(next..) {
             let (leader, EntryPayload::Normal(change)) = (entry.log_id.leader_id, &entry.payload) else { continue };
             if let Err(error) = state.try_apply(LeaderId { term: leader.term, member: leader.node_id }, change) {

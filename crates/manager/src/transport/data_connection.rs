@@ -9,6 +9,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::link::{LinkError, MemberLink};
 use super::{CallError, Frame, FrameKind, HANDSHAKE_TIMEOUT, Lane, Transport, TransportShared, frame};
+use shimai_io::watched::Watched;
 
 /// A connection to one member, with the same authentication as the others. It connects at the first call and after a failure.
 #[derive(Debug)]
@@ -54,7 +55,7 @@ impl DataConnection {
 
     /// Connects to the first address of the member that works.
     async fn connect(&self) -> Result<Box<TlsStream<TcpStream>>, CallError> {
-        let addresses = self.shared.directory.borrow().members.get(&self.node).map(|member| member.addresses.clone());
+        let addresses = self.shared.directory.with_current(|it| Some(it.members.get(&self.node)?.addresses.clone()));
         let mut why = "it is not a member".to_owned();
         for address in addresses.unwrap_or_default() {
             let link = MemberLink::new(address, Lane::Bulk);

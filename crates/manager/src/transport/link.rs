@@ -26,6 +26,7 @@ use super::{
 use crate::identity::fingerprint;
 use shimai_io::clock;
 use shimai_io::tcp::{self, StreamOptions};
+use shimai_io::watched::WatchReceiver;
 use shimai_model::time::Instant;
 
 /// The length of a connection's send queue. More requests would only arrive late.
@@ -344,7 +345,7 @@ impl MemberLink {
             if self.ping(queue, shared, reply_timeout).await.is_none() {
                 return LinkError::TimedOut(reply_timeout);
             }
-            let is_idle = *has_leader.borrow_and_update();
+            let is_idle = has_leader.current_and_update();
             let idle_interval = (shared.heartbeat * IDLE_PING_HEARTBEATS).min(PING_TIMEOUT / 2);
             let pause = if is_idle { interval.max(idle_interval) } else { interval };
             let mut rest = Some(pause);
@@ -353,7 +354,7 @@ impl MemberLink {
                     () = shared.heartbeat_signal.sleep_until(Deadline::now() + length) => {}
                     _ = has_leader.changed() => {}
                 }
-                rest = self.ping_delay(requested_at, pause).filter(|_| *has_leader.borrow_and_update());
+                rest = self.ping_delay(requested_at, pause).filter(|_| has_leader.current_and_update());
             }
         }
     }

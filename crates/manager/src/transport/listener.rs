@@ -24,6 +24,7 @@ use super::{
 use crate::identity::{fingerprint, is_valid_for};
 use shimai_io::task::{boxed, spawn};
 use shimai_io::tcp::{self, StreamOptions};
+use shimai_io::watched::{WatchReceiver, Watched};
 
 /// The maximum number of incoming connections, unless the members need more.
 const CONNECTIONS_MAX: usize = 256;
@@ -60,7 +61,7 @@ pub(super) async fn listen(shared: Arc<TransportShared>, listener: TcpListener) 
                 Ok((socket, from)) => {
                     let host = from.ip().to_canonical();
                     let of_host = connections.iter().filter(|connection| connection.host == host).count();
-                    let limit = CONNECTIONS_MAX.max(CONNECTIONS_PER_MEMBER * shared.directory.borrow().members.len());
+                    let limit = CONNECTIONS_MAX.max(CONNECTIONS_PER_MEMBER * shared.directory.with_current(|it| it.members.len()));
                     if of_host < CONNECTIONS_PER_HOST_MAX && (connections.len() < limit || evict_non_member(&mut connections)) {
                         let is_member = Arc::default();
                         let task = tasks.spawn(boxed(serve_connection(Arc::clone(&shared), socket, from, Arc::clone(&is_member))));
@@ -132,9 +133,11 @@ async fn serve_join_request(
     first: Frame,
 ) -> Result<(), LinkError> {
     let caller = certificate.map_or(Some(Caller::Newcomer), |certificate| {
-        let (directory, fingerprint) = (shared.directory.borrow(), fingerprint(&certificate));
-        let known = directory.members.iter().find(|(_, member)| member.fingerprint == fingerprint);
-        known.map(|(name, _)| Caller::Returning(name.clone()))
+        let fingerprint = fingerprint(&certificate);
+        shared.directory.with_current(|directory| {
+            let known = directory.members.iter().find(|(_, member)| member.fingerprint == fingerprint);
+            known.map(|(name, _)| Caller::Returning(name.clone()))
+        })
     });
     let response = match caller {
         Some(caller) => dispatch_request(shared, caller, first.topic, first.body, Some(JOIN_TIMEOUT)).await,
@@ -152,7 +155,7 @@ async fn serve_member(
     is_member: &AtomicBool,
 ) -> Result<(), LinkError> {
     let mut is_stalled = shared.is_stalled.clone();
-    if *is_stalled.borrow_and_update() {
+    if is_stalled.current_and_update() {
         return Err(LinkError::Stalled);
     }
     let hello: Hello = serde_json::from_slice(&first.body).map_err(|_| LinkError::Malformed)?;
@@ -205,7 +208,7 @@ async fn serve_requests(
             let index = Arc::clone(&permits).acquire_owned().await.expect("the semaphore is never closed");
             let request = Frame::read(&mut reader, frame::MESSAGE_BYTES_MAX).await?;
             if request.topic == "ping" {
-                let has_leader = *shared.has_leader.borrow();
+                let has_leader = shared.has_leader.current();
                 let distance = *lock_ignoring_poison(&shared.distance);
                 let _ = replies.send(reply(request.id, Ok(PingReply { has_leader, distance }.encode(&request.body))));
                 continue;

@@ -37,6 +37,7 @@ use shimai_cluster::state::{Charter, ClusterState, Incarnation, Member};
 use shimai_io::clock;
 use shimai_io::task::boxed;
 use shimai_io::tcp::{self, SocketError, StreamOptions};
+use shimai_io::watched::Watched;
 use shimai_model::time::Instant;
 
 /// The queue length for incoming requests.
@@ -345,7 +346,7 @@ impl Transport {
         let peers = lock_ignoring_poison(&self.peers);
         let unreachable = |why: String| CallError::Unreachable { node: node.to_owned(), why };
         let peer = peers.get(node).ok_or_else(|| unreachable("it is not a member".into()))?;
-        if *self.shared.is_stalled.borrow() {
+        if self.shared.is_stalled.current() {
             return Err(unreachable(link::LinkError::Stalled.to_string()));
         }
         let stall_timeout = 2 * self.shared.heartbeat;
@@ -479,7 +480,7 @@ impl TransportShared {
     /// Validates a peer's handshake, and records its incarnation.
     fn validate_hello(&self, hello: &Hello, fingerprint: &str) -> Result<(), Rejection> {
         let seen = lock_ignoring_poison(&self.incarnations).get(&hello.number).copied();
-        let verdict = self.directory.borrow().validate(hello, fingerprint, seen);
+        let verdict = self.directory.with_current(|directory| directory.validate(hello, fingerprint, seen));
         if let Err(Rejection::Epoch { expected, found, .. }) = verdict {
             self.supersede(found.number > expected.number);
         }

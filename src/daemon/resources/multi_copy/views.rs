@@ -13,6 +13,7 @@ use crate::daemon::resources::node::Node;
 use crate::daemon::resources::running::RunningResource;
 use crate::engine::CopyRequest;
 use crate::io::task::spawn;
+use crate::io::watched::Watched;
 use crate::model::copies::GrantView;
 
 /// The delay before a view is sent again to a full mailbox.
@@ -35,7 +36,8 @@ async fn forward(
 ) {
     let (mut sent, mut lacked_quorum) = (None, false);
     while let Some(running) = resource.upgrade().filter(|running| !running.is_finished()) {
-        let view = views.borrow_and_update().get(running.name()).filter(|view| sent != Some(view.number)).cloned();
+        views.mark_unchanged();
+        let view = views.with_current(|all| all.get(running.name()).filter(|view| sent != Some(view.number)).cloned());
         if let Some(view) = view {
             let (number, lacks_quorum) = (view.number, view.lacks_quorum && view.holder.as_ref() == Some(&own));
             if running.request_copies(CopyRequest::View(Box::new(view))).is_err() {

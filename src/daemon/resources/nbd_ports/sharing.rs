@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use super::{PortTable, REQUEST_TIMEOUT, TABLE_REQUEST, update};
 use crate::daemon::resources::node::Node;
 use crate::io::task::boxed;
+use crate::io::watched::Watched;
 use crate::manager::consensus::CallError;
 use crate::manager::{Manager, ROLLOUT};
 
@@ -24,7 +25,7 @@ pub(in crate::daemon) async fn share(node: Weak<Node>, manager: Weak<Manager>) {
     let Some(mut state) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
     let mut delivered = BTreeMap::new();
     loop {
-        let members: Vec<String> = state.borrow().members.keys().cloned().collect();
+        let members: Vec<String> = state.current().members.keys().cloned().collect();
         delivered.retain(|member, _| members.contains(member));
         let Some(is_complete) = exchange(&node, &manager, &members, &mut delivered).await else { return };
         let members_changed = async { state.wait_for(|state| !state.members.keys().eq(&members)).await.is_ok() };

@@ -24,6 +24,7 @@ use crate::control::checksums::ChecksumStatus;
 use crate::daemon::host::membership;
 use crate::engine::ObserverCallback;
 use crate::io::clock;
+use crate::io::watched::Watched;
 use crate::manager::Manager;
 
 /// Events of one resource that wait for quorum. Beyond this the oldest are dropped; the timeline keeps 300 in all.
@@ -156,7 +157,7 @@ impl StorageReports {
         let names: Vec<String> = self.resources().keys().cloned().collect();
         for name in names {
             let state = consensus.latest();
-            let has_quorum = *consensus.has_quorum().borrow();
+            let has_quorum = consensus.has_quorum().current();
             let text = state.attribute(node, &storage::attribute(&name)).unwrap_or_default();
             let report = self.resources().get_mut(&name).and_then(|queue| {
                 queue.has_lost_quorum |= !has_quorum;

@@ -23,6 +23,7 @@ use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::node::Node;
 use crate::daemon::service::views::request_record;
 use crate::daemon::storage::probe::replacement_offers;
+use crate::io::watched::Watched;
 use crate::manager::Manager;
 
 /// How often a member checks that a running evacuation still has its daemon.
@@ -109,7 +110,7 @@ async fn resume(node: &Arc<Node>, id: u64) -> Outcome {
     context.join(id);
     let manager = context.manager().await?;
     let (own, missing) = (own_goal(&manager), manager.missing());
-    let is_leader = manager.consensus().leadership().borrow().reign.is_some();
+    let is_leader = manager.consensus().leadership().current().reign.is_some();
     let claim = |edit: &mut Edit<'_>| {
         let Some(record) = edit.catalog.requests.iter_mut().find(|it| it.id == id && it.ended.is_none()) else {
             return Ok(None);

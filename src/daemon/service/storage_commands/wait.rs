@@ -18,6 +18,7 @@ use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::node::Node;
 use crate::daemon::service::views::request_record;
 use crate::daemon::storage::probe::probe;
+use crate::io::watched::WatchReceiver;
 use crate::manager::Manager;
 
 /// How often the nodes are asked for their progress.
@@ -360,7 +361,7 @@ impl Waiter<'_> {
             // Ask again each time, because the manager is replaced when this node rejoins.
             let manager = membership::manager(self.node).await?;
             let mut states = manager.consensus().state();
-            let state = Arc::clone(&states.borrow_and_update());
+            let state = states.current_and_update();
             let Some(pending) = check(&state)? else { return Ok(state) };
             if activity != pending.activity {
                 (activity, activity_since) = (pending.activity.clone(), Instant::now());

@@ -1,7 +1,7 @@
 //! Undoes the restores that have lost their writer. The Primary writes the snapshot back, so that needs no more room.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -18,6 +18,7 @@ use crate::daemon::resources::clients;
 use crate::daemon::storage::node::Node;
 use crate::daemon::storage::snapshots::update_exports;
 use crate::io::task::{spawn, spawn_blocking};
+use crate::io::watched::WatchReceiver;
 use crate::manager::Manager;
 use crate::model::state::Role;
 
@@ -33,7 +34,7 @@ pub(in crate::daemon) async fn run(node: Weak<Node>, manager: Weak<Manager>) {
     let Some(own) = node.upgrade().map(|node| node.name().to_owned()) else { return };
     let mut watchers = BTreeMap::<String, JoinHandle<()>>::new();
     loop {
-        let state = Arc::clone(&states.borrow_and_update());
+        let state = states.current_and_update();
         watchers.retain(|_, watcher| !watcher.is_finished());
         for name in state.catalog().volumes.keys().filter(|name| writer_id(&state, name, &own).is_some()) {
             watchers.entry(name.clone()).or_insert_with(|| spawn(watch(node.clone(), manager.clone(), name.clone())));

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::{Question, SnapshotError, ask_online, lock};
 use crate::daemon::host::member_calls::reply;
 use crate::daemon::storage::node::Node;
+use crate::io::watched::Watched;
 use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 
@@ -66,7 +67,7 @@ impl Barriers {
             barrier.subscribe()
         };
         let _ = timeout(limit, arrived.wait_for(|arrived| parties.iter().all(|it| arrived.contains(it)))).await;
-        parties.retain(|party| !arrived.borrow().contains(party));
+        parties.retain(|party| !arrived.current().contains(party));
         match parties.is_empty() {
             true => Ok(()),
             false => Err(SnapshotError::Late { names: parties.join(", "), seconds: limit.as_secs() }),

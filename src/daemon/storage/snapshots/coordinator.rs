@@ -22,6 +22,7 @@ use crate::daemon::resources::running::RunningResource;
 use crate::daemon::storage::node::Node;
 use crate::engine::SnapshotRequest;
 use crate::io::task::boxed;
+use crate::io::watched::WatchReceiver;
 use crate::manager::Manager;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
@@ -53,7 +54,7 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
     let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
     let (mut tasks, mut active) = (JoinSet::new(), BTreeSet::new());
     loop {
-        let state = Arc::clone(&states.borrow_and_update());
+        let state = states.current_and_update();
         let Some(node) = node.upgrade() else { return };
         for (volume, id) in requested(&state, node.name()) {
             if active.insert(id) {

@@ -13,6 +13,7 @@ use crate::daemon::storage::node::Node;
 use crate::daemon::storage::pools::PoolStorage;
 use crate::engine::{SnapshotExport, SnapshotRequest};
 use crate::io::task::spawn;
+use crate::io::watched::WatchReceiver;
 use crate::manager::Manager;
 
 /// Updates the exports after each change of the catalog and each start of a resource, until the manager ends.
@@ -20,7 +21,7 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
     let Some(mut states) = manager.upgrade().map(|manager| manager.consensus().state()) else { return };
     let mut exported: BTreeMap<String, (Weak<RunningResource>, Vec<DiskId>)> = BTreeMap::new();
     while let Some(node) = node.upgrade() {
-        let state = Arc::clone(&states.borrow_and_update());
+        let state = states.current_and_update();
         let version = state.catalog().version;
         let previous = std::mem::take(&mut exported);
         for name in node.names() {

@@ -46,6 +46,7 @@ use crate::daemon::host::member_calls;
 use crate::daemon::resources::running::RunningResource;
 use crate::engine::{ReplyCallback, SnapshotRequest};
 use crate::io::task::{spawn, spawn_blocking};
+use crate::io::watched::WatchReceiver;
 use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 
@@ -162,8 +163,8 @@ async fn discard_stalled(manager: &Weak<Manager>) {
     let watch = |manager: Arc<Manager>| (manager.consensus().state(), manager.consensus().leadership());
     let Some((mut states, mut leadership)) = manager.upgrade().map(watch) else { return };
     loop {
-        let is_leader = leadership.borrow_and_update().reign.is_some();
-        let state = Arc::clone(&states.borrow_and_update());
+        let is_leader = leadership.current_and_update().reign.is_some();
+        let state = states.current_and_update();
         if is_leader && catalog::has_stalled_snapshots(&state) {
             commit(manager, catalog::advance_snapshots).await;
         }

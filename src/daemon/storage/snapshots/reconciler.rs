@@ -18,6 +18,7 @@ use crate::cluster::catalog::{self, Disk, DiskId, Edit, PartChange, PartPresence
 use crate::cluster::state::ClusterState;
 use crate::daemon::storage::node::Node;
 use crate::io::task::{boxed, spawn_blocking};
+use crate::io::watched::WatchReceiver;
 use crate::manager::Manager;
 use crate::manager::consensus::CallError;
 
@@ -37,7 +38,7 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
     let (mut previous, mut tasks) = (Arc::<ClusterState>::default(), JoinSet::new());
     let mut wakers: BTreeMap<String, watch::Sender<()>> = BTreeMap::new();
     while let Some(node) = node.upgrade() {
-        let state = Arc::clone(&states.borrow_and_update());
+        let state = states.current_and_update();
         let mut known = std::mem::take(&mut wakers);
         for (name, _) in state.catalog().volumes.iter().filter(|(_, volume)| is_involved(volume, node.name())) {
             // A closed channel belongs to a task that has panicked.

@@ -20,6 +20,7 @@ use crate::daemon::storage::node::Node;
 use crate::engine::offline::DiskImage;
 use crate::io::clock;
 use crate::io::task::spawn_blocking;
+use crate::io::watched::WatchReceiver;
 use crate::manager::Manager;
 use crate::model::units::BLOCK_BYTES;
 
@@ -57,7 +58,7 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
     let (mut scrubber, mut ending) = (Scrubber::default(), states.clone());
     let work = async {
         while let Some(node) = node.upgrade() {
-            let state = Arc::clone(&states.borrow_and_update());
+            let state = states.current_and_update();
             let pause = scrubber.run_once(&node, &state).await;
             drop((node, state));
             if !pause.is_zero() {

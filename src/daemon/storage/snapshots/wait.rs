@@ -16,6 +16,7 @@ use crate::daemon::host::error::RequestError;
 use crate::daemon::host::reply_sink::ReplySink;
 use crate::daemon::host::{member_calls, membership};
 use crate::daemon::storage::node::Node;
+use crate::io::watched::WatchReceiver;
 use crate::manager::Manager;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,7 +59,7 @@ pub(in crate::daemon) async fn wait_until_finished(
     let (mut progress_at, mut quorum_at) = (Instant::now() + PROGRESS_INTERVAL, Instant::now());
     out.set_waiting_for(format!("the snapshot {volume}@{name}"));
     loop {
-        let state = Arc::clone(&states.borrow_and_update());
+        let state = states.current_and_update();
         let record = state.catalog().volume(volume)?;
         let Some(snapshot) = record.snapshots.get(name).filter(|snapshot| snapshot.id == id).cloned() else {
             let failure = record.failure.as_ref().filter(|it| it.operation == id);

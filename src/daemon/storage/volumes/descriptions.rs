@@ -13,6 +13,7 @@ use crate::cluster::catalog::{self, DiskDescription, DiskId};
 use crate::cluster::state::ClusterState;
 use crate::daemon::storage::node::Node;
 use crate::io::task::boxed;
+use crate::io::watched::{WatchReceiver, Watched};
 use crate::manager::Manager;
 
 /// The shortest time between two passes over the catalog.
@@ -64,7 +65,7 @@ async fn describe_pool(
 ) {
     let (mut stored, mut failed) = (BTreeMap::<DiskId, DiskDescription>::new(), BTreeSet::new());
     loop {
-        let all = Arc::clone(&wanted.borrow_and_update());
+        let all = wanted.current_and_update();
         let (mut before, failed_before) = (std::mem::take(&mut stored), std::mem::take(&mut failed));
         for description in all.iter() {
             let (disk, id) = (&description.disk, description.disk.id);
@@ -73,7 +74,7 @@ async fn describe_pool(
                 continue;
             }
             let Some(node) = node.upgrade() else { return };
-            let (state, own) = (Arc::clone(&states.borrow()), description.clone());
+            let (state, own) = (states.current(), description.clone());
             // The disk's lock keeps a removal from leaving the description behind.
             match in_pool(&node, &state, disk.clone(), move |pool, _| Ok(pool.describe(&own)?)).await {
                 Ok(()) => _ = stored.insert(id, description.clone()),

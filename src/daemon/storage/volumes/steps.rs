@@ -31,6 +31,7 @@ use crate::engine::has_abandoned_requests;
 use crate::engine::offline::{MetadataLocation, create_initial_md, read_stopped_disk};
 use crate::io::clock;
 use crate::io::task::{spawn, spawn_blocking};
+use crate::io::watched::Watched;
 use crate::model::state::{ConnectionState, Role};
 use crate::model::units::SECTOR_BYTES;
 use crate::replica::event::Command;
@@ -202,9 +203,9 @@ async fn build(
         let progress = |copied: u64| {
             let percent = (copied.saturating_mul(100) / total.max(1)).min(100);
             lock(&node.volumes.build_percents).insert(name.clone(), u8::try_from(percent).unwrap_or(100));
-            let state = Arc::clone(&states.borrow());
+            let state = states.current();
             let current = state.catalog().volumes.get(&name).and_then(|volume| volume.operation.as_ref());
-            current.is_some_and(|it| it.id == operation) && *node.shutdown_phase.borrow() == ShutdownPhase::NotRequested
+            current.is_some_and(|it| it.id == operation) && node.shutdown_phase.current() == ShutdownPhase::NotRequested
         };
         // A disk without a generation is Inconsistent, so a resync fills it.
         let generation = (source != Source::Peer).then_some(generation);

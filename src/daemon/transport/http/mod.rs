@@ -40,6 +40,7 @@ use crate::daemon::monitoring::collector;
 use crate::daemon::node::Node;
 use crate::daemon::service::Caller;
 use crate::io::task::spawn;
+use crate::io::watched::Watched;
 use crate::watch::check::agent_reply;
 
 /// The timeout for the TLS handshake, and for the headers of each request.
@@ -135,7 +136,7 @@ impl HttpServer {
     }
 
     async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
-        let tls = self.secrets.borrow().tls.clone();
+        let tls = self.secrets.with_current(|secrets| secrets.tls.clone());
         let Ok(peer) = stream.peer_addr() else { return };
         let client = Client { address: peer.ip().to_canonical(), has_tls: tls.is_some() };
         let stream: Box<dyn Stream> = match tls {

@@ -21,6 +21,7 @@ use crate::daemon::monitoring::{health, storage_status};
 use crate::daemon::service::cluster;
 use crate::daemon::transport::verbs;
 use crate::io::task::spawn;
+use crate::io::watched::Watched;
 use crate::watch::check::{Check, CheckScope, evaluate, lag_bytes};
 use crate::watch::metrics;
 
@@ -115,9 +116,11 @@ pub(super) fn authenticate(server: &HttpServer, head: &Parts) -> Result<Option<H
             "unknown Host header; use this node's address, or start shimaid with --http-host NAME".into(),
         ));
     }
-    let Some(users) = &server.secrets.borrow().users else { return Ok(None) };
-    let user = header_value(head, "authorization").and_then(|shown| users.find(shown));
-    user.map(Some).ok_or((Code::UNAUTHORIZED, "this route needs a user name and password from --http-users".into()))
+    server.secrets.with_current(|secrets| {
+        let Some(users) = &secrets.users else { return Ok(None) };
+        let user = header_value(head, "authorization").and_then(|shown| users.find(shown));
+        user.map(Some).ok_or((Code::UNAUTHORIZED, "this route needs a user name and password from --http-users".into()))
+    })
 }
 
 async fn probe(server: &HttpServer, head: &Parts, check: Check) -> Result<Response, HttpError> {
