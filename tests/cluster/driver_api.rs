@@ -65,7 +65,7 @@ fn clone_of(source: &str, name: &str) -> CreateVolume {
 }
 
 fn attach() -> Action {
-    Action::AttachVolume(build!(AttachVolume { volume: "data".into() }))
+    Action::AttachVolume(build!(AttachVolume { volume: "data".into(), will_format: true }))
 }
 
 #[test]

@@ -439,6 +439,9 @@ pub struct AttachVolume {
     /// A name for the device's user. Repeating a request with the same node and owner changes nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
+    /// Keep `awaits-format`, because the caller clears it before it stores any data. Any other attachment clears it at once.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub will_format: bool,
     /// Continue although the volume has NBD clients, or its copies differ.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,

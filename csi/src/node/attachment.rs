@@ -41,7 +41,7 @@ impl Driver {
     ///
     /// It tries again until `deadline`, because the kubelet's own pauses between attempts grow to minutes.
     pub(super) async fn attach(&self, volume: &str, deadline: Instant) -> Result<(Attachment, Option<Id>), Status> {
-        let request = build!(AttachVolume { volume: volume.into(), owner: Some(OWNER.into()) });
+        let request = build!(AttachVolume { volume: volume.into(), owner: Some(OWNER.into()), will_format: true });
         let may_pass = [ErrorKind::InUse, ErrorKind::Busy, ErrorKind::NoQuorum, ErrorKind::Unavailable];
         let change = loop {
             match self.daemon().change(Action::AttachVolume(request.clone()), ChangeOptions::default()).await {

@@ -111,7 +111,7 @@ async fn raw_device_grows_and_keeps_its_number_after_a_failure() {
 #[tokio::test]
 async fn volume_that_may_have_data_is_never_formatted() {
     let (_switch, [machine]) = cluster().await;
-    for volume in ["damaged", "raw"] {
+    for volume in ["damaged", "raw", "filled", "exported"] {
         machine.create(new_volume(volume, "ext4", 1)).await.unwrap();
     }
     machine.mount("damaged", "ext4").await.unwrap();
@@ -123,7 +123,9 @@ async fn volume_that_may_have_data_is_never_formatted() {
     machine.sh("shimai volume create manual --size 16M --copies 1; shimai volume attach damaged
          dd if=/dev/shimai/damaged of=/srv/image bs=64k conv=sparse,fsync; wipefs -a /dev/shimai/damaged
          shimai volume detach damaged");
-    for volume in ["damaged", "raw", "manual"] {
+    machine.sh("echo precious | dd of=$(shimai volume attach filled) conv=fsync; shimai volume detach filled
+         cd /srv; shimai volume export exported --client vm; shimai volume unexport exported --client vm");
+    for volume in ["damaged", "raw", "manual", "filled", "exported"] {
         assert_refused(machine.stage(volume, "ext4").await, Code::FailedPrecondition, "may have data");
     }
     machine.assert_released().await;

@@ -88,9 +88,11 @@ fn volumes() -> Vec<Route> {
             .local(&["port"]),
         change("DELETE", "/v1/volumes/{volume}/exports/{client}", A::UnexportVolume),
         change("POST", "/v1/volumes/{volume}/move", A::MoveVolume).required(&["node"]).optional(&["force"]),
-        change("PUT", "/v1/volumes/{volume}/attachment", A::AttachVolume)
-            .required(&["node"])
-            .optional(&["owner", "force"]),
+        change("PUT", "/v1/volumes/{volume}/attachment", A::AttachVolume).required(&["node"]).optional(&[
+            "owner",
+            "force",
+            "will-format",
+        ]),
         change("DELETE", "/v1/volumes/{volume}/attachment", A::DetachVolume).optional(&["node", "owner", "force"]),
         change("POST", "/v1/volumes/{volume}/grow", A::GrowVolume).required(&["size"]),
         change("POST", "/v1/volumes/{volume}/adopt", A::AdoptVolume).optional(&["pool"]).options(&["if-not-exists"]),

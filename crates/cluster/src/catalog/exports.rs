@@ -5,7 +5,7 @@
 
 use core::net::IpAddr;
 
-use super::writers::{WriterKind, check_new_writer};
+use super::writers::{WriterKind, admit_writer};
 use super::{Catalog, CatalogError, EXPORT_PORT, Edit, Volume, VolumeExport, check_name};
 use crate::state::timeline::StorageKind;
 use shimai_model::error_kind::ErrorKind;
@@ -58,8 +58,8 @@ pub fn export_volume(edit: &mut Edit<'_>, name: &str, request: &NewExport) -> Re
         return Err(CatalogError::new(message).next(format!("volume unexport {name} --client CLIENT")));
     }
     if !export.is_read_only {
-        check_new_writer(edit, name, WriterKind::Export)?;
-        check_other_exports(name, volume, request)?;
+        admit_writer(edit, name, WriterKind::Export)?;
+        check_other_exports(name, edit.catalog.volume(name)?, request)?;
     }
     let access = match (export.is_read_only, export.is_shared) {
         (true, _) => "read-only",

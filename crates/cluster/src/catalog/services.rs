@@ -5,7 +5,7 @@
 
 use super::change::{check_managed, idle_volume};
 use super::create::{check_address, check_mount_point_is_free, new_mount};
-use super::writers::{WriterKind, check_new_writer};
+use super::writers::{WriterKind, admit_writer};
 use super::{
     CatalogError, ContentsCheck, Edit, Failure, Mount, MountState, NewVolume, address_service, mount_service, resources,
 };
@@ -51,7 +51,7 @@ pub fn plan_mount(
         let message = format!("cannot mount {name}: it is in use by the cluster resource {}", user.user);
         return Err(CatalogError::of(ErrorKind::InUse, message).next(format!("resource delete {}", user.user)));
     }
-    check_new_writer(edit, name, WriterKind::Service)?;
+    admit_writer(edit, name, WriterKind::Service)?;
     check_managed(edit, name, &volume)?;
     check_mount_point_is_free(edit, &configuration, &mount)?;
     Edit::new(edit.state, edit.now, 0).configure(&resources::mount_command(name, &mount), "")?;

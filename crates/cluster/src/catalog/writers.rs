@@ -70,9 +70,11 @@ pub(super) fn writers<'a>(state: &'a ClusterState, configuration: &Configuration
     writers
 }
 
-/// Refuses a new writer of one kind while the volume has one of another.
-pub(super) fn check_new_writer(edit: &Edit<'_>, name: &str, kind: WriterKind) -> Result<(), CatalogError> {
-    check_kind(edit.state, &edit.configuration(), name, kind)
+/// Refuses a new writer of one kind while the volume has one of another. Otherwise the volume may have data from now on.
+pub(super) fn admit_writer(edit: &mut Edit<'_>, name: &str, kind: WriterKind) -> Result<(), CatalogError> {
+    check_kind(edit.state, &edit.configuration(), name, kind)?;
+    edit.volume(name)?.awaits_format = false;
+    Ok(())
 }
 
 fn check_kind(

@@ -17,7 +17,9 @@ impl Run<'_> {
         let (name, node) = (self.waiter.name, request.node.as_deref().unwrap_or_else(|| self.context.node.name()));
         let plan = |edit: &mut Edit<'_>, offers: &NodeOffers| {
             let is_new_host = edit.volume(name)?.host(node).is_none();
+            let stays_unformatted = request.will_format && edit.volume(name)?.awaits_format;
             let id = catalog::plan_attach(edit, name, (node, request.owner.as_deref()), offers)?;
+            edit.volume(name)?.awaits_format = stays_unformatted;
             if is_new_host {
                 check_new_host(edit, name, &build!(NewCopy { node: node.into() }))?;
             }
