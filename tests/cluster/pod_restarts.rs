@@ -16,13 +16,17 @@ fn with_pod(machines: usize) -> Machines {
 }
 
 fn start_pod(cluster: &Machines) {
+    spawn_pod(cluster);
+    cluster.wait(0, "shimai status | grep 'Online: . alpha'");
+}
+
+fn spawn_pod(cluster: &Machines) {
     cluster.sh(
         0,
         "cd -P /run/shimai/..; rm -f /run/exit
         (set +e; unshare --pid --fork --mount-proc --propagation slave shimaid --pod-mode --state-dir $PWD/state
         echo $? >/run/exit) >>shimaid.log 2>&1 &",
     );
-    cluster.wait(0, "shimai status | grep 'Online: . alpha'");
 }
 
 fn stop_pod(cluster: &Machines) {
@@ -61,6 +65,29 @@ fn promotions_continue_with_and_without_a_local_copy_while_a_member_is_offline()
     cluster.wait(0, "shimai ready");
     assert_eq!(promotions(&cluster, "single behind remote"), before);
     cluster.sh(0, "cmp -n 4M /run/written /run/shimai/../state/pools/default/behind*.img");
+}
+
+#[test]
+fn promotions_continue_although_the_next_daemon_lacks_quorum_until_its_self_stop() {
+    let cluster = with_pod(3);
+    cluster.sh(
+        0,
+        "shimai volume create pair --size 4M --nodes alpha,bravo; shimai volume create three --size 4M --copies 3",
+    );
+    cluster.wait(0, "shimai volume move pair alpha; shimai volume move three alpha");
+    let before = promotions(&cluster, "pair three");
+    let earlier_events = cluster.sh(1, "shimai timeline -1").len();
+    stop_pod(&cluster);
+    cluster.network.unplug(0);
+    spawn_pod(&cluster);
+    cluster.wait(0, "grep 'this node has no quorum: demote' /run/shimai/../shimaid.log");
+    cluster.network.heal();
+    cluster.sh(0, "shimai wait-resume");
+    cluster.wait(0, "shimai ready");
+    // The daemon reports its self-stop half a lease period after quorum has returned.
+    let timeline = cluster.sh(1, "sleep 3; shimai timeline -1");
+    assert!(!timeline[earlier_events..].contains("alpha has left"), "{timeline}");
+    assert_eq!(promotions(&cluster, "pair three"), before);
 }
 
 #[test]

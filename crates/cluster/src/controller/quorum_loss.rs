@@ -70,6 +70,8 @@ pub(super) struct SelfStop {
     quorum_regained_at: Option<Instant>,
     /// Whether the cluster log has recorded this node's absence.
     is_absence_logged: bool,
+    /// Whether this daemon was still taking over from the previous one.
+    interrupts_resume: bool,
     /// Warnings that were logged since quorum was lost. A later plan repeats the actions of the earlier ones.
     warnings_logged: BTreeSet<String>,
 }
@@ -142,6 +144,7 @@ impl Controller {
             if options.is_some_and(|it| it.no_quorum == NoQuorum::Suicide && it.fences) && self.is_active() {
                 self.actions.push(Action::FenceSelf("this node has no quorum, and no-quorum-policy is suicide"));
             }
+            self.self_stop_state.interrupts_resume |= self.is_resuming();
             let work = self.plan_self_stop();
             self.self_stop_state.work = Some(work);
             self.self_stop_state.held = &self.services_that_wait() - &self.self_stop_state.affected;
@@ -198,26 +201,27 @@ impl Controller {
         let since = *self.self_stop_state.quorum_regained_at.get_or_insert(now);
         // Allow time for the log entries about the absence to arrive.
         if now.since(since) >= self.timing.lease() / 2 {
-            let SelfStop { affected, is_absence_logged, .. } = std::mem::take(&mut self.self_stop_state);
+            let SelfStop { affected, is_absence_logged, interrupts_resume, .. } =
+                std::mem::take(&mut self.self_stop_state);
             if !affected.is_empty() && !is_absence_logged {
-                self.report_self_stop(affected);
+                self.report_self_stop(affected, interrupts_resume);
             }
         }
     }
 
     /// Has the leader probe these services, which the log still shows as running because the cluster never noticed the absence.
-    fn report_self_stop(&mut self, services: BTreeSet<String>) {
+    fn report_self_stop(&mut self, services: BTreeSet<String>, interrupts_resume: bool) {
         for service in &services {
             self.executor.cancel_monitors(service);
         }
         self.drive_executor(node::Event::Tick);
         let volumes = self.state.configuration().map(effective::granted_volumes).unwrap_or_default();
         let is_kept = |(service, resource): (&String, &String)| self.is_up(resource) && !services.contains(service);
-        if !volumes.iter().any(is_kept) {
+        if !interrupts_resume && !volumes.iter().any(is_kept) {
             let (node, at) = (self.node.clone(), Some(self.date));
             return self.report(Report::Left { node, at });
         }
-        // Leaving would start a failover of the volumes that this node has kept, or disconnect its copies.
+        // Leaving would start a failover of the volumes that this node has kept or is resuming, or disconnect its copies.
         for service in services {
             self.report(Report::Cleanup { service: Some(service), node: Some(self.node.clone()) });
         }
