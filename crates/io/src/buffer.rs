@@ -30,13 +30,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use self::memory::{LARGE_BYTES, Memory};
+use self::memory::Memory;
 
 /// Alignment of every buffer's start: a page, and the largest logical block there is.
 pub const ALIGNMENT: usize = 4096;
 
 /// The size of a stream's receive buffer. In measurements, larger gained nothing and smaller cost more system calls.
 pub const CHUNK_BYTES: usize = 256 << 10;
+
+/// Free blocks of more bytes than this have a limit of their own.
+const LARGE_BYTES: usize = 1 << 20;
 
 /// Sizes that are kept for reuse, up to the longest request that clients usually make. What is larger is mapped and unmapped each time.
 const CLASS_BYTES: [usize; 10] =
@@ -186,7 +189,7 @@ impl Shared {
     }
 
     fn cached(&self, memory: &Memory) -> &CacheUsage {
-        if memory.is_mapped() { &self.large } else { &self.small }
+        if memory.capacity > LARGE_BYTES { &self.large } else { &self.small }
     }
 
     fn recycle(&self, memory: Memory) {

@@ -8,8 +8,8 @@ use std::ptr::NonNull;
 
 use super::ALIGNMENT;
 
-/// Blocks of more bytes than this are mapped.
-pub(super) const LARGE_BYTES: usize = 1 << 20;
+/// Blocks of this size or more are mapped. The allocator would keep their pages after a pool has freed them.
+const MAPPED_BYTES_MIN: usize = 256 << 10;
 
 /// An owned heap allocation or, if large, an anonymous mapping.
 pub(super) struct Memory {
@@ -26,7 +26,7 @@ unsafe impl Sync for Memory {}
 impl Memory {
     pub(super) fn new(capacity: usize) -> Self {
         let layout = Self::layout(capacity.max(ALIGNMENT));
-        let start = if layout.size() > LARGE_BYTES { Self::map(layout.size()) } else { Self::allocate(layout) };
+        let start = if layout.size() >= MAPPED_BYTES_MIN { Self::map(layout.size()) } else { Self::allocate(layout) };
         let Some(start) = start else { handle_alloc_error(layout) };
         Self { start, capacity: layout.size() }
     }
@@ -48,8 +48,8 @@ impl Memory {
         if start == libc::MAP_FAILED { None } else { NonNull::new(start.cast()) }
     }
 
-    pub(super) fn is_mapped(&self) -> bool {
-        self.capacity > LARGE_BYTES
+    fn is_mapped(&self) -> bool {
+        self.capacity >= MAPPED_BYTES_MIN
     }
 
     fn layout(capacity: usize) -> Layout {
