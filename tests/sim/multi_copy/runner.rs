@@ -329,7 +329,17 @@ fn invariants_hold_with_any_mix_of_copies() {
 /// After a power loss, a diskless Primary fetches a checkpoint, heals the copy that it came from, and passes it on.
 #[test]
 fn block_healed_on_one_copy_is_marked_in_the_checkpoints_of_the_other() {
-    let seed = 36_652;
+    run_regression_seed(36_652);
+}
+
+/// After a power loss, a diskless Primary begins a catch-up from a source with rot before the third copy has returned.
+#[test]
+fn diskless_primary_heals_its_source_while_a_copy_is_absent() {
+    run_regression_seed(42_762);
+}
+
+/// Runs one seed of `invariants_hold_with_any_mix_of_copies`.
+fn run_regression_seed(seed: u64) {
     let profile =
         Profile { has_automatic_resync: crate::automatic_resync::is_drawn(seed), ..Profile::mixed_or_rounds(seed) };
     let outcome = run(profile.with_drawn_checksums(), false);

@@ -116,9 +116,29 @@ impl MultiCopyState {
         for volume in self.volumes.indices() {
             let is_full =
                 matches!(self.readiness(&cx.volumes[volume], volume, peer), Readiness::Ready { is_full: true, .. });
-            has_all &= is_full || self.fetch_source_slot(cx, volume, source, node);
+            has_all &= is_full
+                || self.fetch_source_slot(cx, volume, source, node)
+                    && self.fetch_slots_for_healing(cx, volume, source, node);
         }
         has_all
+    }
+
+    /// Requests the source's slots for all copies, also absent ones, before the first catch-up of `target` overwrites blocks.
+    /// Returns true when none is needed any more.
+    ///
+    /// After a crash, the target can heal a block of the source only if that block is marked for all copies. With an
+    /// incomplete slot, the catch-up would replace the target's good data by the source's rot.
+    fn fetch_slots_for_healing(
+        &mut self,
+        cx: &mut Context<'_>,
+        volume: VolumeIndex,
+        source: PeerIndex,
+        target: NodeId,
+    ) -> bool {
+        let is_first_catch_up = (self.members.counted - self.volumes[volume].comparisons.compared()).contains(target);
+        let is_needed = self.members.is_diskless && is_first_catch_up && cx.volumes[volume].bits_left(target) > 0;
+        let others = self.members.others.without(self.node_of(source));
+        !is_needed || others.iter().all(|node| self.fetch_source_slot(cx, volume, source, node))
     }
 
     /// Requests the source's slot for `node`, unless another is on its way. Returns true when it is not needed any more.
