@@ -14,6 +14,14 @@ const OPERATION_AGE_MAX: Duration = Duration::from_secs(30);
 /// The longest of the recent durations.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::replica) struct Peak {
+    longest: Kept,
+    /// The greatest value and the latest expiry of the durations since `longest`. It applies when that one has expired.
+    later: Kept,
+}
+
+/// A duration, and when it expires.
+#[derive(Clone, Copy, Debug, Default)]
+struct Kept {
     value: Duration,
     until: Instant,
 }
@@ -22,14 +30,21 @@ impl Peak {
     /// Adds a duration. A long one is kept for longer than any timeout that is derived from it.
     #[inline]
     pub(in crate::replica) fn add(&mut self, now: Instant, value: Duration) {
+        if self.longest.until <= now {
+            self.longest = std::mem::take(&mut self.later);
+        }
+        let until = now + Duration::from_secs(10).max(6 * value);
         if value >= self.at(now) {
-            *self = Self { value, until: now + Duration::from_secs(10).max(6 * value) };
+            *self = Self { longest: Kept { value, until }, later: Kept::default() };
+        } else {
+            self.later = Kept { value: value.max(self.later.value), until: until.max(self.later.until) };
         }
     }
 
     #[inline]
     pub(in crate::replica) fn at(self, now: Instant) -> Duration {
-        if now < self.until { self.value } else { Duration::ZERO }
+        let kept = if now < self.longest.until { self.longest } else { self.later };
+        if now < kept.until { kept.value } else { Duration::ZERO }
     }
 }
 
@@ -149,6 +164,17 @@ mod tests {
 
     fn operation(volume: usize, class: Class) -> Operation {
         Operation { volume, class, since: at(1) }
+    }
+
+    #[test]
+    fn expired_peak_falls_to_the_longest_later_duration() {
+        let mut peak = Peak::default();
+        for (now, seconds) in [(0, 4), (20, 3), (21, 1)] {
+            peak.add(at(now), Duration::from_secs(seconds));
+        }
+        assert_eq!([23, 24, 37, 38].map(|now| peak.at(at(now)).as_secs()), [4, 3, 3, 0]);
+        peak.add(at(30), Duration::from_secs(2));
+        assert_eq!([37, 38, 42].map(|now| peak.at(at(now)).as_secs()), [3, 2, 0]);
     }
 
     #[test]

@@ -338,6 +338,12 @@ fn diskless_primary_heals_its_source_while_a_copy_is_absent() {
     run_regression_seed(42_762);
 }
 
+/// The longest round trip expires while the later ones are only slightly shorter.
+#[test]
+fn copy_behind_a_deep_queue_stays_when_the_longest_round_trip_expires() {
+    run_regression_seed(53_555);
+}
+
 /// Runs one seed of `invariants_hold_with_any_mix_of_copies`.
 fn run_regression_seed(seed: u64) {
     let profile =
