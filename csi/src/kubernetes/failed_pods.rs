@@ -13,8 +13,8 @@ use kube::Resource;
 use super::context::Context;
 use super::jobs::Job;
 use super::members::is_online;
-use super::node_loss::{is_tainted, set_taint};
 use super::objects::{controller_kind, delete, has_ended, is_deleted};
+use super::taints::LOST;
 use super::{Error, Local};
 
 /// The interval between checks while the daemon reports no change.
@@ -43,7 +43,7 @@ fn remedy<'a>(pods: &'a [Pod], target: &Path) -> Remedy<'a> {
 pub(super) fn jobs(context: &Arc<Context>, local: &Local) -> Option<Vec<Job>> {
     let (cluster, nodes) = (local.cluster.get().filter(|it| is_online(it, &it.node))?, local.node.get()?);
     let node = nodes.values().next()?;
-    let is_tainted = is_tainted(node);
+    let is_tainted = LOST.is_on(node);
     let attachments: Vec<_> =
         cluster.attachments.values().filter(|it| it.node == cluster.node).map(|it| it.id.0).collect();
     let job = Job::new(node.object_ref(&()), "PodRestartFailed", check(Arc::clone(context), is_tainted));
@@ -55,7 +55,7 @@ async fn check(context: Arc<Context>, is_tainted: bool) -> Result<(), Error> {
     let failed = context.driver.failed_targets().await?;
     let is_settled = failed.is_empty() || restart_pods(&context, &failed).await?;
     if is_tainted && is_settled {
-        set_taint(&context, context.driver.node(), false).await?;
+        LOST.set(&context, context.driver.node(), false).await?;
     }
     Ok(())
 }

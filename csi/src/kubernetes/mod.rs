@@ -22,7 +22,9 @@ mod probes;
 mod provision;
 mod reclaim;
 mod resize;
+mod resyncs;
 mod snapshots;
+mod taints;
 #[cfg(test)]
 mod tests;
 

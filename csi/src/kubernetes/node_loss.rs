@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint, Volume};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Volume};
 use kube::{Resource, ResourceExt};
-use serde_json::json;
 use shimai_api::view::{MemberView, StorageView};
 
 use super::Error;
@@ -18,9 +17,9 @@ use super::context::Context;
 use super::jobs::Job;
 use super::leader::Caches;
 use super::members::member;
-use super::objects::{annotation, controller_kind, delete, handle, has_ended, node_of, pod_phase, update, volume_name};
+use super::objects::{annotation, controller_kind, delete, handle, has_ended, node_of, pod_phase, volume_name};
+use super::taints::LOST;
 
-const TAINT: &str = "csi.shimai/lost";
 /// With the value `ignore` on a pod or on one of its claims, the pod stays on a lost node.
 const OPT_OUT: &str = "csi.shimai/node-loss";
 /// How often the pods of a lost node are listed. The scheduler can put new ones there until it sees a taint.
@@ -90,8 +89,8 @@ impl Bindings {
 /// Whether the pod has not started, and the taint does not keep it away. Deleting such pods would never end.
 fn would_return(pod: &Pod, spec: &PodSpec) -> bool {
     let tolerates = spec.tolerations.iter().flatten().any(|it| {
-        matches!(it.key.as_deref(), None | Some("" | TAINT))
-            && matches!(it.effect.as_deref(), None | Some("" | "NoSchedule"))
+        it.key.as_deref().is_none_or(|key| ["", LOST.key].contains(&key))
+            && it.effect.as_deref().is_none_or(|effect| ["", LOST.effect].contains(&effect))
     });
     // The scheduler adds the first condition. A pod whose template names the node has none.
     let was_scheduled = pod.status.as_ref().is_some_and(|status| status.conditions.is_some());
@@ -130,12 +129,12 @@ pub(super) fn jobs(context: &Arc<Context>, caches: &Caches) -> Option<Vec<Job>> 
     };
     let mut jobs: Vec<_> = lost.filter_map(|member| nodes.get(&member.name)).map(job).collect();
     // A removed member has no driver that would end its taint.
-    for (name, node) in nodes.iter().filter(|(name, node)| is_tainted(node) && member(&cluster, name).is_none()) {
+    for (name, node) in nodes.iter().filter(|(name, node)| LOST.is_on(node) && member(&cluster, name).is_none()) {
         let (context, name) = (Arc::clone(context), name.clone());
         jobs.push(Job::new(
             node.object_ref(&()),
             "UntaintFailed",
-            async move { set_taint(&context, &name, false).await },
+            async move { LOST.set(&context, &name, false).await },
         ));
     }
     Some(jobs)
@@ -149,7 +148,7 @@ async fn move_pods(context: Arc<Context>, node: String, bindings: Bindings) -> R
         if !member(&context.driver.daemon().cluster().await?, &node).is_some_and(is_lost) {
             return Ok(());
         }
-        set_taint(&context, &node, true).await?;
+        LOST.set(&context, &node, true).await?;
         let deletions: Vec<_> = movable.into_iter().map(|pod| move_pod(&context, &node, pod)).collect();
         join_all(deletions).await.into_iter().collect::<Result<(), _>>()?;
     }
@@ -171,26 +170,10 @@ async fn move_pod(context: &Context, node: &str, pod: &Pod) -> Result<(), Error>
     Ok(())
 }
 
-fn taints(node: &Node) -> &[Taint] {
-    node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
-}
-
-pub(super) fn is_tainted(node: &Node) -> bool {
-    taints(node).iter().any(|taint| taint.key == TAINT)
-}
-
-pub(super) async fn set_taint(context: &Context, name: &str, is_wanted: bool) -> Result<(), Error> {
-    let node = context.all().get(name).await?;
-    if is_tainted(&node) != is_wanted {
-        let ours = is_wanted.then(|| Taint { key: TAINT.into(), effect: "NoSchedule".into(), ..Taint::default() });
-        let taints: Vec<_> = taints(&node).iter().filter(|taint| taint.key != TAINT).chain(&ours).collect();
-        update(&context.all(), &node, json!({ "spec": { "taints": taints } })).await?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::tests::*;
     use super::*;
 

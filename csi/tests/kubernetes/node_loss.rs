@@ -51,6 +51,30 @@ fn cut_off_pod_gets_errors_and_its_node_is_usable_after_it_returns() {
 }
 
 #[test]
+fn new_pod_avoids_a_node_whose_copy_is_resyncing() {
+    scenario(|| {
+        let writer = Writer::start("data", "shimai", "bravo");
+        let (last, volume) = (writer.next_write(), bound_volume("data"));
+        let set_rate = |rate| {
+            kubectl(&format!(
+                "exec --namespace=shimai daemonset/shimai-csi -- shimai volume set {volume} c-max-rate={rate}"
+            ))
+        };
+        set_rate("250k");
+        cluster("link bravo down");
+        let moved = writer.write_after_restart(&last);
+        api::exec("data-0", "dd if=/dev/urandom of=/data/large bs=1M count=16 conv=fsync");
+        cluster("link bravo up");
+        wait_until("bravo is back and resyncs", || api::taints("bravo") == ["csi.shimai/resyncing"]);
+        kubectl("delete pod data-0");
+        assert_ne!(writer.write_after_restart(&moved).node, "bravo");
+        set_rate("100M");
+        lab::wait_until_healthy();
+        writer.assert_nothing_lost();
+    });
+}
+
+#[test]
 fn pod_that_has_opted_out_or_has_no_controller_waits_for_its_node() {
     scenario(|| {
         apply(&[new_claim("bare", "shimai"), new_pod("bare", "bare", "charlie")]);

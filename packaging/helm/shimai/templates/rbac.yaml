@@ -21,7 +21,7 @@ rules:
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch, patch]}
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [patch]}
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots, volumesnapshotclasses], verbs: [get]}
-  # Addresses, zones, cordons, and the taint of a lost node
+  # Addresses, zones, cordons, and the taints of a lost or resyncing node
   - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch, patch]}
   # The pods of a lost node or of a failed device
   - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
