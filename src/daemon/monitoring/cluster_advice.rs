@@ -60,13 +60,27 @@ pub(in crate::daemon) async fn adapt(node: &Node, resource: &str, found: Vec<Exp
     run_blocking(node, work).await.unwrap_or(found)
 }
 
-/// Calls a volume of the catalog by its name. The replica knows it only as volume 0 of its resource.
-pub(super) fn name_volume(node: &Node, resource: &str, found: &mut [Explanation]) {
+/// Adapts the explanations of a volume of the catalog. The replica knows it only as volume 0 of a configured resource.
+pub(super) fn adapt_to_catalog(node: &Node, resource: &str, found: &mut [Explanation]) {
     if node.try_manager().is_some_and(|it| it.consensus().latest().catalog().volumes.contains_key(resource)) {
         for explanation in found {
             explanation.fact = explanation.fact.replace("volume 0", &format!("volume {resource}"));
+            explanation.command =
+                explanation.command.as_deref().map(|line| without_create_md(line, resource, node.name()));
         }
     }
+}
+
+/// Replaces the notes about `create-md` after an `attach`, because the cluster creates the disks of its volumes.
+fn without_create_md(line: &str, name: &str, node: &str) -> String {
+    let (command, mut notes) = split(line);
+    if !command.starts_with("shimai attach ") || !line.contains("shimai create-md ") {
+        return line.to_owned();
+    }
+    let replacement = format!("for a new disk instead: shimai volume replace-disk {name} {node}");
+    notes.retain(|note| !note.contains("create-md "));
+    notes.push(&replacement);
+    format!("{command}    ({})", notes.join("; "))
 }
 
 /// Replaces `up` and `down` in one explanation of the node `own`.
@@ -104,6 +118,14 @@ fn split(line: &str) -> (&str, Vec<&str>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn new_disk_of_a_created_volume_needs_no_create_md() {
+        let line = "shimai attach r/0    (for a new disk, first: shimai create-md r/0; create-md destroys data)";
+        let expected = "shimai attach r/0    (for a new disk instead: shimai volume replace-disk r a)";
+        assert_eq!(without_create_md(line, "r", "a"), expected);
+        assert_eq!(without_create_md("shimai attach r/0    (on b)", "r", "a"), "shimai attach r/0    (on b)");
+    }
 
     #[test]
     fn up_and_down_are_replaced_and_other_notes_stay() {

@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use tokio::sync::oneshot::{Receiver, error::TryRecvError};
 use tokio::time::{Instant, timeout_at};
 
-use super::cluster_advice::{adapt_one, name_volume};
+use super::cluster_advice::{adapt_one, adapt_to_catalog};
 use super::node::Node;
 use crate::cluster::report::overview::Overview;
 use crate::cluster::report::timeline::{EventKind, TimelineEvent, format_event};
@@ -121,7 +121,7 @@ impl Cache {
             let mut found = explain_with_causes(status, &replicas[&status.name], copies.get(&status.name));
             if node.has_grants(&status.name).is_some() {
                 found.iter_mut().for_each(|it| adapt_one(it, &status.name, node.name(), &why_command));
-                name_volume(node, &status.name, &mut found);
+                adapt_to_catalog(node, &status.name, &mut found);
             }
             report.warnings.extend(found.into_iter().map(warning));
         }

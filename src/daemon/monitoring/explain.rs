@@ -25,7 +25,7 @@ pub(in crate::daemon) async fn explain(
         warnings.map(|Warning { fact, rule, command, .. }| Explanation { fact, rule, command }).collect();
     found.extend(configuration_mismatch(node, running));
     found.extend(why::explain_with_causes(status, &causes, of_copies.as_ref()));
-    cluster_advice::name_volume(node, name, &mut found);
+    cluster_advice::adapt_to_catalog(node, name, &mut found);
     // Clients are refused or get wrong data, so no other explanation may hide this one.
     let recorded = node.try_manager().map(|manager| of_restores(&manager.consensus().latest())).unwrap_or_default();
     let restores = recorded.into_iter().filter(|it| it.subject == name).chain(marker::warning(node, name));
