@@ -335,7 +335,7 @@ fn block_healed_on_one_copy_is_marked_in_the_checkpoints_of_the_other() {
 /// After a power loss, a diskless Primary begins a catch-up from a source with rot before the third copy has returned.
 #[test]
 fn diskless_primary_heals_its_source_while_a_copy_is_absent() {
-    run_regression_seed(42_762);
+    [42_762, 72_397].into_iter().for_each(run_regression_seed);
 }
 
 /// The longest round trip expires while the later ones are only slightly shorter.
