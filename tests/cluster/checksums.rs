@@ -134,7 +134,30 @@ fn checksums_are_turned_on_under_load_with_a_node_down_and_off_again(rules: Rule
     lab.assert_copies_equal("data");
 }
 
+fn replaced_disk_stays_while_it_has_the_only_intact_block(rules: Rules) {
+    let mut lab = VolumeLab::under(rules);
+    let (primary, disks) = create(&lab, if rules == Rules::MultiCopy { "--size 4M quorum=off" } else { "--size 4M" });
+    let (other, old) = (1 - primary, &disks[1 - primary]);
+    damage(&disks[primary], 9);
+    lab.ok(2, &format!("volume replace-disk data {}", NAMES[other]));
+    let warning = format!("the old disk {} may have", old.display());
+    lab.wait_for_output(2, "status", &warning);
+    assert_only_unreadable(&lab, primary, "data", 9);
+    lab.kill(other);
+    lab.start(other, None);
+    lab.wait_for_members();
+    lab.wait_for_output(other, "status", &warning);
+    lab.open(lab.primary("data"), "data").write(9 * BLOCK, &read_at(old, 9 * BLOCK, 4096)).unwrap();
+    // The times of scrubs have a resolution of one second.
+    until("a verify releases the old disk", WAIT_TIMEOUT, || {
+        lab.node(2).shimai(&["verify", "--wait", "data"]);
+        lab.check_idle()
+    });
+    assert_eq!((lab.size_and_fill("data").1, old.exists()), (7, false));
+}
+
 under_both_rules!(
+    replaced_disk_stays_while_it_has_the_only_intact_block,
     read_heals_a_damaged_block_and_fails_only_if_no_copy_has_it,
     grown_volume_keeps_its_checksums_and_a_new_copy_gets_no_damage,
     checksums_are_turned_on_under_load_with_a_node_down_and_off_again,

@@ -291,7 +291,7 @@ fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operatio
     }
     let copies = new_copies(state, name, &volume, operation);
     if let Some(old) = volume.copies.remove(&old_node) {
-        edit.discard(&old_node, old.disk);
+        edit.discard_copy(&old_node, old.disk, &volume);
     }
     volume.copies.extend(copies);
     edit.event(StorageKind::DiskReplaced, name, node, "");

@@ -80,8 +80,15 @@ impl<'a> Edit<'a> {
     /// Orders a node to delete a disk that the caller has taken out of its record. An adopted disk is only forgotten.
     pub fn discard(&mut self, node: &str, disk: Disk) {
         if disk.pool.is_some() {
-            self.catalog.tombstones.insert(disk.id, Tombstone { node: node.into(), disk });
+            self.catalog.tombstones.insert(disk.id, Tombstone { node: node.into(), disk, copy_of: None });
         }
+    }
+
+    /// Like [`discard`](Self::discard), for a copy of a volume that continues. The node first checks the other copies.
+    pub(super) fn discard_copy(&mut self, node: &str, disk: Disk, volume: &Volume) {
+        let (id, copy_of) = (disk.id, (volume.has_checksums() && self.has_safety_level()).then_some(volume.id));
+        self.discard(node, disk);
+        self.catalog.tombstones.entry(id).and_modify(|tombstone| tombstone.copy_of = copy_of);
     }
 
     /// Changes a grant record. The whole edit is void if that record changes before it is committed.

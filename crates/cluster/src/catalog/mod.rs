@@ -72,7 +72,7 @@ pub use clone_snapshots::{delete_spent_clone_snapshots, request_clone_snapshot, 
 pub use command::{
     NewCopy, NewVolume, PoolCommand, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
 };
-pub use copy_health::{has_lost_disk, needed_copies};
+pub use copy_health::{has_lost_disk, is_removal_deferred, needed_copies, volume_of_former_copy};
 pub use copy_set::{
     QUORUM_OPTIONS, check_quorum_options, is_filled, is_leaving, is_multi_copy_option, serving_site, site_sizes,
 };

@@ -125,7 +125,8 @@ impl Run<'_> {
                 node: node.into(),
             });
         }
-        if state.catalog().tombstones.values().any(|it| it.node == node && it.disk.volume == name) {
+        let mut discarded = state.catalog().tombstones.values().filter(|it| it.node == node && it.disk.volume == name);
+        if discarded.any(|it| !catalog::is_online(&state, node) || !catalog::is_removal_deferred(&state, &it.disk)) {
             self.context.note(pending_removal(&state, node));
         }
         Ok(())

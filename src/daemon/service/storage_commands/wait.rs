@@ -341,6 +341,7 @@ impl Waiter<'_> {
             let tombstones = state.catalog().tombstones.values();
             let mut nodes = tombstones
                 .filter(|it| it.disk.volume == name && catalog::is_online(state, &it.node) && is_awaited(&it.node))
+                .filter(|it| !catalog::is_removal_deferred(state, &it.disk))
                 .map(|it| &it.node)
                 .peekable();
             if nodes.peek().is_some() {

@@ -160,7 +160,9 @@ async fn measure_after(manager: &Manager, volumes: &[&str], earlier: &[PoolChang
 }
 
 fn is_removing(state: &ClusterState, volumes: &[&str], node: &str) -> bool {
-    state.catalog().tombstones.values().any(|it| it.node == node && volumes.contains(&it.disk.volume.as_str()))
+    let mut due =
+        state.catalog().tombstones.values().filter(|it| catalog::volume_of_former_copy(state, &it.disk).is_none());
+    due.any(|it| it.node == node && volumes.contains(&it.disk.volume.as_str()))
 }
 
 /// Waits until the online nodes have freed the deleted disks of the volumes, or until the timeout.

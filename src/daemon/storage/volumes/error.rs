@@ -27,6 +27,10 @@ pub(super) enum VolumeError {
     #[error("{path} has old data, which stays until another node serves {name}")]
     OldDataKept { path: String, name: String },
     #[error(
+        "the old disk {path} may have the blocks that are damaged in {name}; it stays until you overwrite or repair them, and run `shimai verify --wait {name}`"
+    )]
+    FormerCopyKept { path: String, name: String },
+    #[error(
         "{path} has old data, and was promoted outside the cluster; copy out what you need, and run `shimai volume replace-disk {name} {node}`"
     )]
     WrittenAlone { path: String, name: String, node: String },

@@ -4,6 +4,7 @@
 //!   NAME.res        the definition, which takes precedence over the user's configuration
 //!   NAME.disk       the id of the disk that the `drbd-minor-N.*` records describe
 //!   NAME.stopped    the command for which this node has stopped the volume, until it learns the outcome
+//!   NAME.ID.needed  a discarded disk may have blocks that the copies lack (`former_copies`)
 //!   NAME.res.kept   the last definition of a volume that has left the catalog while its disk still exists
 //! ```
 

@@ -15,6 +15,7 @@ mod descriptions;
 mod error;
 mod file_system;
 mod files;
+mod former_copies;
 mod in_place;
 mod reconciler;
 mod start;

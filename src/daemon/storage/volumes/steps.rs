@@ -275,6 +275,7 @@ async fn remove(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Res
     if snapshots::is_busy(&task.node, disk.id) {
         return Err(Unfinished::Waiting);
     }
+    super::former_copies::check_is_not_needed(task, state, &disk).await?;
     // After `volume delete --keep-disks`, a resource of any name can use a disk of a pool.
     let uses_it = |running: Arc<RunningResource>| {
         running.resource().volumes.iter().any(|volume| volume.disk.as_ref() == Some(&disk.path))

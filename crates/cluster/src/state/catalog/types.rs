@@ -130,6 +130,9 @@ pub struct Tombstone {
     pub node: String,
     /// The disk to delete.
     pub disk: Disk,
+    /// The id of the volume with checksums of which the disk was a copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) copy_of: Option<u64>,
 }
 
 /// A replicated volume.

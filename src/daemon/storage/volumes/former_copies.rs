@@ -1,0 +1,92 @@
+//! Decides when the disk of a replaced or removed copy may be deleted.
+//!
+//! It can have the only intact version of a block. Damage on the remaining copy often shows only when the resync of the
+//! new disk reads it.
+
+use std::path::Path;
+use std::{fs, io};
+
+use super::reconciler::VolumeTask;
+use super::steps::Unfinished;
+use super::{VolumeError, blocking};
+use crate::api::view::ChecksumView;
+use crate::cluster::catalog::{self, Disk, Volume};
+use crate::cluster::state::ClusterState;
+use crate::daemon::host::volume_files;
+use crate::daemon::storage::probe::probe;
+use crate::io::files;
+
+/// Succeeds unless the disk was a copy, and the other copies may have bad blocks.
+pub(super) async fn check_is_not_needed(
+    task: &VolumeTask,
+    state: &ClusterState,
+    disk: &Disk,
+) -> Result<(), Unfinished> {
+    if catalog::is_removal_deferred(state, disk) {
+        return Err(Unfinished::Waiting);
+    }
+    let findings = match catalog::volume_of_former_copy(state, disk) {
+        Some(volume) => findings(task, state, volume).await?,
+        None => Vec::new(),
+    };
+    let marker = volume_files::path(task.node.state_dir(), &task.name, &format!("{}.needed", disk.id));
+    let update = move || update_marker(&marker, &findings).map_err(|error| VolumeError::Write { path: marker, error });
+    if blocking(update).await? {
+        return Err(VolumeError::FormerCopyKept { path: disk.path.clone(), name: task.name.clone() }.into());
+    }
+    Ok(())
+}
+
+/// What the checksums have found on the copies that are online and in sync. It is not empty.
+async fn findings(task: &VolumeTask, state: &ClusterState, volume: &Volume) -> Result<Vec<ChecksumView>, Unfinished> {
+    let (name, manager, mut found) = (&task.name, task.manager()?, Vec::new());
+    for node in volume.copies.keys().filter(|it| catalog::is_in_sync(state, name, it) && catalog::is_online(state, it))
+    {
+        let copy = probe(&manager, node, name).await.ok().filter(|copy| copy.has_disk).ok_or(Unfinished::Waiting)?;
+        found.push(copy.checksums.unwrap_or_default());
+    }
+    if found.is_empty() { Err(Unfinished::Waiting) } else { Ok(found) }
+}
+
+/// Returns whether the disk is needed. The marker has the time of the last scrub after which a copy had bad blocks.
+///
+/// A copy does not list all its bad blocks at once after a restart, so only a later scrub shows that they are gone.
+fn update_marker(marker: &Path, findings: &[ChecksumView]) -> io::Result<bool> {
+    let recorded = match fs::read_to_string(marker) {
+        Ok(text) => Some(text.parse::<u64>().unwrap_or(0)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => return Err(error),
+    };
+    let last_scrub = findings.iter().filter_map(|it| it.last_scrub).max().unwrap_or(0);
+    if findings.iter().any(|it| it.bad_blocks > 0) {
+        if recorded < Some(last_scrub) {
+            files::replace(marker, last_scrub.to_string().as_bytes())?;
+        }
+        return Ok(true);
+    }
+    match recorded {
+        Some(recorded) if findings.iter().any(|it| it.last_scrub <= Some(recorded)) => Ok(true),
+        Some(_) => fs::remove_file(marker).map(|()| false),
+        None => Ok(false),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::build;
+
+    #[test]
+    fn disk_is_needed_from_the_first_bad_block_until_a_later_scrub_finds_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let marker = dir.path().join("marker");
+        for (bad_blocks, at, is_needed) in
+            [(0, 5, false), (1, 5, true), (0, 5, true), (1, 6, true), (0, 6, true), (0, 7, false)]
+        {
+            let findings = [build!(ChecksumView { bad_blocks, last_scrub: Some(at) })];
+            assert_eq!((update_marker(&marker, &findings).unwrap(), marker.exists()), (is_needed, is_needed));
+        }
+        fs::write(&marker, "7").unwrap();
+        assert!(!update_marker(&marker, &[]).unwrap(), "the volume was deleted");
+    }
+}
