@@ -164,6 +164,27 @@ under_both_rules!(
 );
 
 #[test]
+fn repair_does_not_overwrite_the_only_intact_copy_while_it_is_absent() {
+    let mut lab = VolumeLab::new();
+    lab.ok(0, "volume create data --size 4M --copies 3");
+    lab.wait_until_idle();
+    lab.fill("data", 7);
+    let (primary, disks) = (lab.primary("data"), lab.copies("data"));
+    let (absent, other) = ((primary + 1) % 3, (primary + 2) % 3);
+    lab.kill(absent);
+    lab.wait_for_members();
+    [primary, other].into_iter().for_each(|side| damage(&disks[side], 9));
+    let primary = lab.primary("data");
+    assert_only_unreadable(&lab, primary, "data", 9);
+    lab.refused(primary, "verify --wait data");
+    let refusal = lab.refused(primary, &format!("repair data --from {}", NAMES[primary]));
+    assert!(refusal.contains(&format!("the copy on {} is not synchronized", NAMES[absent])), "{refusal}");
+    lab.start(absent, None);
+    wait_until_healed(&disks[primary], 9);
+    assert_eq!(lab.size_and_fill("data").1, 7);
+}
+
+#[test]
 fn adopted_disks_get_checksums_when_the_operator_has_extended_them() {
     let lab = crate::lab::Lab::new();
     let writer = lab.writer(1);

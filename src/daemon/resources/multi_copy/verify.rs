@@ -178,6 +178,18 @@ impl Volume<'_> {
         })
     }
 
+    /// An absent copy gets the repaired blocks by its resync, which saves nothing.
+    async fn check_no_copy_is_absent(&self) -> Result<(), RequestError> {
+        let status = copy_status(self.running).await?;
+        let absent = status.disks().find(|copy| copy.is_synchronized == Some(false));
+        let Some(node) = absent.map(|copy| &copy.node) else { return Ok(()) };
+        let message = format!(
+            "the copy on {node} is not synchronized, and may have the right data; the repair would overwrite that without \
+             saving it. Bring that copy back, or repeat with --no-undo"
+        );
+        Err(refusal(message, format!("why {}", self.running.name())))
+    }
+
     async fn repair(&self, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
         let (name, target, source) = (self.running.name(), self.target(), request.options.keep.as_deref());
         let from = match source {
@@ -195,6 +207,9 @@ impl Volume<'_> {
         }
         let bytes = self.running.differences(0).await?.swap_remove(self.index).map_or(0, |it| it.bytes);
         let keeps_undo = !request.options.no_undo && self.running.resource().options.split_brain_undo;
+        if keeps_undo {
+            self.check_no_copy_is_absent().await?;
+        }
         self.running.request_difference(self.index, DifferenceRequest::RepairCopies { from, keeps_undo }).await?;
         let mut lines = Vec::new();
         if let Some(source) = source {
