@@ -143,7 +143,8 @@ pub(crate) fn warnings(name: &str, status: &CopyStatus) -> Vec<Warning> {
     for verify in &status.verify {
         for fact in findings(verify) {
             let rule = "a failover would change what applications read";
-            warn(fact, rule, Some(format!("shimai repair {name}/{}", verify.volume)));
+            let verb = if verify.undecided_kib > 0 { "differences" } else { "repair" };
+            warn(fact, rule, Some(format!("shimai {verb} {name}/{}", verify.volume)));
         }
     }
     found

@@ -176,7 +176,7 @@ fn repair_does_not_overwrite_the_only_intact_copy_while_it_is_absent() {
     [primary, other].into_iter().for_each(|side| damage(&disks[side], 9));
     let primary = lab.primary("data");
     assert_only_unreadable(&lab, primary, "data", 9);
-    lab.refused(primary, "verify --wait data");
+    assert!(lab.refused(primary, "verify --wait data").contains("next: shimai differences"));
     let refusal = lab.refused(primary, &format!("repair data --from {}", NAMES[primary]));
     assert!(refusal.contains(&format!("the copy on {} is not synchronized", NAMES[absent])), "{refusal}");
     lab.start(absent, None);

@@ -83,13 +83,22 @@ impl Manager {
     pub fn advice_to_start(&self, resource: &str, node: &str) -> Option<String> {
         let state = self.consensus().latest();
         let (written, configuration) = (effective::written(&state), effective::configuration(&state));
-        advice::start_replica_command(
+        let line = advice::start_replica_command(
             (&written, &configuration),
             &self.scheduler_status(&state, &configuration),
             now(),
             resource,
             node,
-        )
+        )?;
+        let has_copy = state.catalog().volumes.get(resource).is_some_and(|volume| volume.copies.contains_key(node));
+        // A lost disk shows only as a failed start.
+        Some(match line.strip_suffix(')').filter(|_| has_copy && line.contains(" cleanup ")) {
+            Some(open) => {
+                let note = format!("for a new disk instead: shimai volume replace-disk {resource} {node}");
+                format!("{open}; {note})")
+            }
+            None => line,
+        })
     }
 
     /// The text of `shimai status`: the health, then [`status`](Self::status). With `is_full`, also node attributes, fail

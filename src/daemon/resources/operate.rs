@@ -176,9 +176,11 @@ async fn run_on_one(node: &Arc<Node>, request: &Request, name: &str, out: &Reply
         Verb::WaitSync => {
             for volume in volumes {
                 let number = number(&running, volume);
-                // The Primary of a multi-copy resource starts each resync by itself.
-                let is_unsynced =
-                    |status: &ResourceStatus| unsynced_refusal(status, number).filter(|_| !running.is_multi_copy());
+                // The Primary of a multi-copy resource starts each resync by itself, if the copy has a disk.
+                let is_final = |refusal: &Refusal| {
+                    !running.is_multi_copy() || refusal.code == Code::State(StateRefusal::NoLocalDisk)
+                };
+                let is_unsynced = |status: &ResourceStatus| unsynced_refusal(status, number).filter(is_final);
                 let check_blocked =
                     |status: &ResourceStatus| standalone_refusal(status).or_else(|| is_unsynced(status));
                 wait(&running, Command::WaitSync { volume }, "the resync", check_blocked, out).await?;

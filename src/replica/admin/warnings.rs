@@ -38,7 +38,7 @@ impl Resource {
         };
         let port = self.peers.nbd_port_mismatch(&self.connection).filter(|_| volume == VolumeIndex::FIRST);
         let others = self.peers.indices().flat_map(of_peer).chain([port, self.stalled_disk(now, volume)]).flatten();
-        let explain = |status| checksums::explain(&self.settings.name, &self.settings.node_name, &status);
+        let explain = |status| checksums::explain(&self.settings.name, &status);
         self.checksum_status(volume.0).into_iter().flat_map(explain).chain(others).collect()
     }
 }

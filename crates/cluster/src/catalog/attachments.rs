@@ -101,6 +101,12 @@ pub(super) fn check_can_serve(edit: &Edit<'_>, name: &str, node: &str) -> Result
         let message = format!("{node} cannot serve {name}: it is outside the serving site");
         return refuse(message, format!("volume move-site {name} {node}"));
     }
+    if volume.copies.contains_key(node) && super::has_lost_disk(state, name, node) {
+        return refuse(
+            format!("{node} cannot serve {name}: its disk is detached or has failed"),
+            format!("why {name}"),
+        );
+    }
     let message = if will_leave(state, name, node) {
         format!("{node} is being removed from {name}; try again when that has finished")
     } else if volume.copies.contains_key(node) && !is_in_sync(state, name, node) {

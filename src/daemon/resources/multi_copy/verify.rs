@@ -124,7 +124,8 @@ impl Volume<'_> {
             return Err(refusal(format!("the verify of {target} is incomplete: {error}"), format!("why {name}")));
         }
         if !differences.is_empty() {
-            return Err(refusal(differences.join("\n"), format!("repair {target}")));
+            let verb = if found.undecided_kib > 0 { "differences" } else { "repair" };
+            return Err(refusal(differences.join("\n"), format!("{verb} {target}")));
         }
         let nodes = found.compared.join(", ");
         out.send(Response::Text(format!("{target}: verify found no differences between {nodes}"))).await;

@@ -3,14 +3,14 @@
 use super::{Explanation, explanation, with_notes};
 use crate::control::checksums::ChecksumStatus;
 
-/// The warnings about one volume's disk. `name` is the resource's, and `node` this node's.
-pub(in crate::replica) fn explain(name: &str, node: &str, status: &ChecksumStatus) -> Vec<Explanation> {
+/// The warnings about one volume's disk. `name` is the resource's.
+pub(in crate::replica) fn explain(name: &str, status: &ChecksumStatus) -> Vec<Explanation> {
     let (number, mut found) = (status.volume, Vec::new());
     if status.bad_blocks > 0 {
         let mut offsets: Vec<String> = status.bad_offsets.iter().map(u64::to_string).collect();
         offsets.extend((status.bad_blocks > offsets.len() as u64).then(|| "...".to_owned()));
         let (kib, offsets) = (status.bad_blocks * 4, offsets.join(", "));
-        let accept = format!("then, to accept the damaged data: shimai repair {name}/{number} --from {node}");
+        let accept = format!("then, to accept one copy's damaged data: shimai repair {name}/{number} --from NODE");
         found.push(explanation(
             format!(
                 "{kib} KiB of volume {number} are damaged and cannot be read; the 4 KiB blocks begin at byte {offsets}"
