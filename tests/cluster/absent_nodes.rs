@@ -63,8 +63,8 @@ fn frozen_node_catches_up_although_it_still_runs_the_volumes(rules: Rules) {
     let expected = [("grown", 8, 2), ("back", 4, 1), ("wider", 4, 2)];
     expected.iter().for_each(|(name, ..)| create_with_snapshot(&lab, name, "alpha,bravo"));
     lab.node(1).signal(Signal::SIGSTOP);
-    lab.wait_for_output(0, "status", "Online: [ alpha charlie ]");
     lab.ok(0, "volume grow grown --size 8M");
+    lab.wait_for_output(0, "status", "Online: [ alpha charlie ]");
     lab.ok(0, "snapshot rollback back one --yes --force");
     let output = lab.ok(0, "volume add-copy wider charlie");
     assert_eq!(output.contains("multi-copy rules"), rules == Rules::Pair, "{output}");

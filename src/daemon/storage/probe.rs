@@ -34,6 +34,9 @@ pub(in crate::daemon) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a question about the status, which the node answers from memory.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long the leader may take to declare a silent node lost, with an election.
+const LOSS_TIMEOUT: Duration = Duration::from_secs(6);
+
 /// The directories in which agents and `volumes` look for programs.
 const PROGRAM_DIRECTORIES: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
@@ -213,9 +216,20 @@ pub(in crate::daemon) async fn offers(
     {
         let pool = pool_on(node).filter(|pool| state.catalog().has_pool_on(pool, node));
         let (manager, node, needs) = (Arc::clone(manager), node.clone(), needs.cloned());
-        calls.spawn(boxed(async move { (offer(&manager, &node, needs, pool).await, node) }));
+        calls.spawn(boxed(async move {
+            let (offer, is_silent) = ask_for_offer(&manager, &node, needs, pool).await;
+            let is_lost = is_silent && is_declared_lost(&manager, &node).await;
+            (!is_lost).then_some((node, offer))
+        }));
     }
-    calls.join_all().await.into_iter().map(|(offer, node)| (node, offer)).collect()
+    calls.join_all().await.into_iter().flatten().collect()
+}
+
+/// Waits until the log has a silent node as offline, so that a command can continue without it.
+async fn is_declared_lost(manager: &Manager, node: &str) -> bool {
+    let mut states = manager.consensus().state();
+    let lost = async { states.wait_for(|state| !catalog::is_online(state, node)).await.is_ok() };
+    tokio::time::timeout(LOSS_TIMEOUT, lost).await.unwrap_or(false)
 }
 
 /// Like [`offers`], for one node.
@@ -225,7 +239,12 @@ pub(in crate::daemon) async fn offer(
     needs: Option<Needs>,
     pool: Option<String>,
 ) -> NodeOffer {
-    let mut offer = NodeOffer::default();
+    ask_for_offer(manager, node, needs, pool).await.0
+}
+
+/// Also returns whether the node has not replied.
+async fn ask_for_offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option<String>) -> (NodeOffer, bool) {
+    let (mut offer, mut is_silent) = (NodeOffer::default(), false);
     if let Some(needs) = needs {
         match member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await {
             Ok(host) => {
@@ -233,6 +252,7 @@ pub(in crate::daemon) async fn offer(
                     (host.objection, host.is_in_files, host.minors, host.ports)
             }
             Err(why) => {
+                is_silent = matches!(why, member_calls::AskError::NoReply(_));
                 offer.objection = Some(CatalogError::new(why.to_string()).with_kind(why.kind()).next("node list"))
             }
         }
@@ -241,6 +261,7 @@ pub(in crate::daemon) async fn offer(
         match pools::usage_on(manager, node, &pool).await {
             Ok(usage) => offer.usage = usage,
             Err(why) => {
+                is_silent = matches!(why, member_calls::AskError::NoReply(_));
                 offer.objection = Some(
                     CatalogError::new(format!("cannot use the pool {pool} on {node}: {why}"))
                         .with_kind(why.kind())
@@ -249,7 +270,7 @@ pub(in crate::daemon) async fn offer(
             }
         }
     }
-    offer
+    (offer, is_silent)
 }
 
 /// Inspects this node for a new volume.

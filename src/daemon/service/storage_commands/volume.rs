@@ -312,8 +312,9 @@ impl<'a> Run<'a> {
     async fn grow(&self, size: u64) -> Outcome {
         let name = self.waiter.name;
         let offers = self.offers_for_copies(false).await?;
-        let trial =
-            catalog::plan_grow(&mut Edit::new(&self.waiter.before, Timestamp::default(), 0), name, size, &offers);
+        // A node may have been lost while it was asked.
+        let state = self.manager.consensus().latest();
+        let trial = catalog::plan_grow(&mut Edit::new(&state, Timestamp::default(), 0), name, size, &offers);
         trial.err().filter(|error| !error.is_transient).map_or(Ok(()), Err)?;
         self.check_file_system_can_grow().await?;
         let planned = self.context.commit(Goal::Served, |edit| catalog::plan_grow(edit, name, size, &offers)).await?;
