@@ -196,6 +196,18 @@ impl<S: Copies> Driver<'_, S> {
 
     fn scrub_all(&mut self) -> Checked {
         statuses(self.sim).into_iter().for_each(|(host, _)| self.sim.scrub(host));
+        let primary = self.sim.serving_host();
+        self.await_scrubs()?;
+        if self.sim.serving_host() != primary {
+            // A late effect of a fault has moved the role, which disconnects the copies. Each scrub must notice their
+            // return within a second, and try its unresolved blocks again without a command.
+            self.sim.run_for(2 * SECOND)?;
+            self.await_scrubs()?;
+        }
+        Ok(())
+    }
+
+    fn await_scrubs(&mut self) -> Checked {
         self.until("the scrubs", |sim| sim.is_healthy() && statuses(sim).iter().all(|(_, status)| !status.is_busy))
     }
 

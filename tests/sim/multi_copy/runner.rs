@@ -344,6 +344,12 @@ fn copy_behind_a_deep_queue_stays_when_the_longest_round_trip_expires() {
     run_regression_seed(53_555);
 }
 
+/// A delayed report of a failed disk moves the role during the final scrub of a new table.
+#[test]
+fn scrub_resolves_the_remaining_blocks_after_the_role_has_moved() {
+    run_regression_seed(89_837);
+}
+
 /// Runs one seed of `invariants_hold_with_any_mix_of_copies`.
 fn run_regression_seed(seed: u64) {
     let profile =
