@@ -27,6 +27,7 @@ PRELUDE = {
 FOREIGN_MODULES = [
     (r"std::os::fd", "std::os::fd"),
     (r"(?:std|core|alloc)::(os::unix::\w+|sync::mpsc|sync::atomic|\w+)", r"std::\1"),
+    (r"tokio::runtime::task", "tokio::task"),
     (r"tokio::(sync::(?:mpsc|oneshot|watch|broadcast)|task|\w+)", r"tokio::\1"),
     (r"serde_core::(ser|de)", r"serde::\1"),
     (r"clap_builder", "clap"),
@@ -302,7 +303,9 @@ def trait(crate, item):
         bounds = writer.bounds(inner["bounds"])
         where = f" where Self: {bounds}" if bounds else ""
         name = item["name"] + suffix
-        lines += [f"struct {name}<T>(T);", f"impl<T> {writer.name(item['id'])} for {name}<T>{where} {{"]
+        own = "S" if inner["generics"]["params"] else "T"
+        generics = writer.generics(inner["generics"], more=[own])[0]
+        lines += [f"struct {name}<T>(T);", f"impl{generics} {applied(writer, item)} for {name}<{own}>{where} {{"]
         for method in chosen:
             signature = method["inner"]["function"]["sig"]
             parameters, clause = writer.generics(method["inner"]["function"]["generics"])
@@ -333,7 +336,7 @@ def checks(crate, number):
             body = [f"fn {item['name']}_alias{parameters}(it: {applied(writer, item)}) -> {result} {{ it }}"]
         case "trait":
             body = trait(crate, item)
-        case "module":
+        case "module" | "macro":
             body = []
         case _:
             raise ValueError(f"cannot guard {item['name']}, which is a {kind}")

@@ -1,6 +1,7 @@
 """Reads rustdoc's JSON descriptions of a release, made with --document-private-items and --document-hidden-items."""
 
 import collections
+import gc
 import json
 import pathlib
 from typing import Any
@@ -35,6 +36,8 @@ class Crate:
     """The items of `shimai` and of the crates that it re-exports, and the paths by which callers can name them."""
 
     def __init__(self, directory: pathlib.Path) -> None:
+        # The descriptions have millions of objects and no cycles, so collecting garbage would take most of the time.
+        gc.disable()
         documents = {file.stem: json.loads(file.read_bytes()) for file in sorted(directory.glob("shimai*.json"))}
         defined = {
             (entry["kind"], *entry["path"]): (crate, int(number))
