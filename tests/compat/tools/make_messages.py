@@ -59,6 +59,17 @@ MESSAGES_0_2 = {
     "members/storage-report": ("cluster::storage", "StorageReport"),
     "members/volume-definition": ("cluster::volume_definitions", "VolumeDefinition"),
 }
+MESSAGES_0_3 = {
+    "control/api-call": ("shimai_api::socket", "Call"),
+    "control/api-message": ("shimai_api::socket", "Message"),
+    "control/checksum-status": ("control::checksums", "ChecksumStatus"),
+    "members/copy-entry": ("grants::copies", "CopyEntry"),
+    "members/copy-status": ("control::copies", "CopyStatus"),
+    "members/catalog-error": ("catalog::error", "CatalogError"),
+    "members/storage-report": ("storage", "StorageReport"),
+    "members/disk-description": ("catalog::description", "DiskDescription"),
+    "members/new-addresses": ("consensus::addresses", "NewAddresses"),
+}
 
 # openraft's types are not in the release's description.
 VOTE = {"leader_id": {"term": 3, "node_id": 1}, "committed": True}
@@ -92,7 +103,7 @@ NAMED = {"Verb": "control/message.rs", "Role": "model/state.rs", "DiskState": "m
 
 def serde_attribute(item, name):
     """The attribute's value, "" if it has none, or None if it is absent."""
-    for text in re.findall(r"serde\((.*?)\)\]", json.dumps(item["attrs"]).replace('\\"', '"')):
+    for text in re.findall(r"serde\((.*?)\)\]", json.dumps(item["attrs"]).replace('\\"', '"').replace("\\n", " ")):
         if match := re.search(rf'\b{name}\b(?: = "(.*?)")?', text):
             return match[1] or ""
     return None
@@ -102,6 +113,17 @@ def renamed(item, rule):
     words = [word.lower() for word in re.findall(r"[A-Z]?[a-z0-9]+|[A-Z]", item["name"])]
     separator = {"kebab-case": "-", "snake_case": "_", "lowercase": "", None: None}[rule]
     return serde_attribute(item, "rename") or (item["name"] if separator is None else separator.join(words))
+
+
+def is_skipped(field, value):
+    condition = serde_attribute(field, "skip_serializing_if")
+    if condition == "is_default" and isinstance(value, dict):
+        return not any(value.values())
+    return condition is not None and not value
+
+
+def entries(field, rule, value):
+    return {renamed(field, rule): value} if serde_attribute(field, "flatten") is None else value
 
 
 def shortest(samples):
@@ -120,6 +142,8 @@ class Sampler:
     def __init__(self, crate, source):
         self.crate, self.source = crate, source
         self.covered = {}
+        # The argument of the generic type that is being sampled.
+        self.argument = None
         # Neighbouring numbers differ, so that fields which have changed places are noticed.
         self.numbers = itertools.cycle(range(1, 100))
 
@@ -136,7 +160,12 @@ class Sampler:
                 return side_by_side([self.of_type(part, hint) for part in inner]) if inner else [None]
             case "array":
                 return side_by_side([self.of_type(inner["type"], hint) for _ in range(int(inner["len"]))])
+            case "generic":
+                return self.of_type(self.argument, hint)
             case "resolved_path" if self.crate.is_local(inner["id"]):
+                if inner["args"] and (arguments := inner["args"]["angle_bracketed"]["args"]):
+                    self.argument = arguments[0]["type"]
+                    self.covered.pop(inner["id"], None)
                 return self.of_item(self.crate.items[inner["id"]])
             case "resolved_path":
                 arguments = [it["type"] for it in inner["args"]["angle_bracketed"]["args"]] if inner["args"] else []
@@ -170,6 +199,8 @@ class Sampler:
         module = self.crate.defined_at(item["id"])
         if kind == "type_alias":
             samples = self.of_type(inner["type"], item["name"].lower())
+        elif module == "shimai_api::id::Id":
+            samples = [f"{next(self.numbers):016x}"]
         elif serde_attribute(item, "try_from") == "String":
             samples = ["^node[0-9]+$"]
         elif kind == "struct":
@@ -184,7 +215,8 @@ class Sampler:
                 if serde_attribute(variant, "other") is not None:
                     continue
                 if tag := serde_attribute(item, "tag"):
-                    contents = [{}] if shape == "plain" else self.of_fields(shape, None, name)
+                    field_rule = serde_attribute(item, "rename_all_fields")
+                    contents = [{}] if shape == "plain" else self.of_fields(shape, field_rule, name)
                     samples += [{tag: name, **it} for it in contents]
                     continue
                 samples += [name] if shape == "plain" else [{name: it} for it in self.of_fields(shape, None, name)]
@@ -208,9 +240,10 @@ class Sampler:
             return columns[0] if len(columns) == 1 else side_by_side(columns)
         return [
             {
-                renamed(field, rule): value
+                key: inner
                 for field, value in zip(fields, row, strict=True)
-                if value or serde_attribute(field, "skip_serializing_if") is None
+                if not is_skipped(field, value)
+                for key, inner in entries(field, rule, value).items()
             }
             for row in side_by_side(columns)
         ]
@@ -228,7 +261,8 @@ def find(crate, module, name):
 
 def main(version: str, documents: pathlib.Path, source: pathlib.Path, directory: pathlib.Path) -> None:
     crate = Crate(documents)
-    types, fixed = {"0.1.0": (MESSAGES_0_1, RAFT_MESSAGES), "0.2.0": (MESSAGES_0_2, {})}[version]
+    types = {"0.1.0": MESSAGES_0_1, "0.2.0": MESSAGES_0_2, "0.3.0": MESSAGES_0_3}[version]
+    fixed = RAFT_MESSAGES if version == "0.1.0" else {}
     derived = {name: Sampler(crate, source).of_item(find(crate, *place)) for name, place in types.items()}
     for name, samples in {**derived, **fixed}.items():
         path = directory / f"{name}.jsonl"
