@@ -66,14 +66,17 @@ fn stored_chain_continues_incrementally_and_becomes_a_new_volume() {
 }
 
 /// Compares the cluster's configuration and volumes with what the release has printed before it stopped.
-fn assert_catalog(site: &Site, released: &[Value]) {
+pub(crate) fn assert_catalog(site: &Site, released: &[Value]) {
     let configuration = site.text("configuration").replace("@DIR@/mount", site.path("mount").to_str().unwrap());
     assert_eq!(site.retry("alpha", "config save"), configuration);
     for mut volume in released.iter().cloned() {
-        // The Primary may change, and the schedule may run again.
+        // The Primary and its address may change, and the schedule may run again.
         volume.as_object_mut().unwrap().retain(|key, _| !["primary", "uri"].contains(&key.as_str()));
+        for export in volume.get_mut("exports").and_then(Value::as_array_mut).into_iter().flatten() {
+            export.as_object_mut().unwrap().remove("address");
+        }
         for schedule in volume["schedules"].as_array_mut().unwrap() {
-            let settings = ["job", "every-seconds", "keep", "directory", "created"];
+            let settings = ["job", "every-seconds", "keep", "name", "directory", "created"];
             schedule.as_object_mut().unwrap().retain(|key, _| settings.contains(&key.as_str()));
         }
         until("the volume is as the release has left it", SHORT, || {

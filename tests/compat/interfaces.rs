@@ -64,6 +64,101 @@ fn cluster_with_volumes_keeps_its_json_keys_metrics_and_exit_codes() {
     });
 }
 
+/// Queries that the fixture `level-3` has data for, or that release 0.3.0 gave the option `--json`.
+const LEVEL_3_QUERIES: &[&str] = &[
+    "volume list",
+    "volume show pair",
+    "volume show triple",
+    "snapshot list",
+    "schedule list",
+    "operation list",
+    "backups backups",
+    "pool scan pool",
+    "node list",
+    "node attribute",
+    "resource list",
+    "resource config",
+    "resource failcount",
+    "constraint list",
+    "property show",
+    "quorum status",
+    "quorum explain",
+    "stonith history",
+    "stonith list",
+    "config show",
+    "config history",
+    "config lint",
+    "why pair",
+];
+
+/// Changes and failures whose JSON reply is checked. Each can be repeated with the same keys in its reply.
+const LEVEL_3_CHANGES: &[(&str, &str)] = &[
+    ("volume-create", "volume create pair --size 4M --if-not-exists"),
+    ("snapshot-create", "snapshot create pair first --if-not-exists"),
+    ("property-set", "property set batch-limit=9"),
+    ("cluster-token", "cluster token"),
+    ("error", "volume show missing"),
+];
+
+/// Commands of release 0.3.0 that change nothing.
+const LEVEL_3_COMMANDS: &[&str] = &[
+    "wait",
+    "backups backups",
+    "backups missing",
+    "pool scan pool",
+    "pool scan missing",
+    "operation show 0000000000000001",
+    "operation show malformed",
+    "node evacuate missing",
+    "quorum voters 4",
+    "quorum votes missing 0",
+    "resource delete missing --if-exists",
+    "restore --dry-run triple backups",
+    "restore --dry-run triple backups --identity identity",
+    "snapshot create pair first --if-not-exists",
+    "snapshot delete pair missing --if-exists",
+    "snapshot delete pair first --snapshot-id 0000000000000001",
+    "volume create other --size 4M --key create-pair",
+    "volume create pair --size 4M --if-not-exists",
+    "volume delete missing --yes --if-exists",
+    "volume delete pair --yes --volume-id 0000000000000001",
+    "volume detach missing",
+    "volume import missing",
+    "volume move pair missing",
+    "volume unexport missing",
+];
+
+#[test]
+fn cluster_of_level_3_keeps_its_json_keys_metrics_and_exit_codes() {
+    let site = start_fixture("level-3", &crate::level_3::ALL_MEMBERS);
+    site.wait_for_members();
+    let stdout = |line: &str| String::from_utf8(site.output("alpha", &format!("{line} --json"), "").stdout).unwrap();
+    for line in LEVEL_3_QUERIES {
+        let name = line.replace(' ', "-");
+        check(&format!("level-3/{name}"), || stdout(line));
+    }
+    // Only the loss of a Primary leads to actions.
+    check("level-3/simulate", || stdout(&format!("simulate --fail {}", site.primary("pair"))));
+    for (name, line) in LEVEL_3_CHANGES {
+        check(&format!("level-3/{name}"), || stdout(line));
+    }
+    assert_lines_remain("level-3-metrics.txt", || metrics(&COPY_NODES.map(|it| get(&site, it, "metrics")).concat()));
+    assert_lines_remain("level-3-exit-codes.txt", || {
+        let outcome = |line: &&str| format!("shimai {line}: {}", site.output("alpha", line, "").status);
+        LEVEL_3_COMMANDS.iter().map(outcome).collect()
+    });
+}
+
+#[test]
+fn error_kinds_keep_their_names_exit_codes_and_http_statuses() {
+    assert_lines_remain("error-kinds.txt", || {
+        let line = |kind: &shimai::api::ErrorKind| {
+            format!("{}: exit code {}, HTTP status {}", serde_json::json!(kind), kind.exit_code(), kind.http_status())
+        };
+        shimai::api::ErrorKind::ALL.iter().map(line).collect()
+    });
+}
+
 /// The samples reach states that are hard to hold in a daemon, such as a running resync.
 #[test]
 fn metrics_of_every_state_keep_their_names_and_labels() {
@@ -76,7 +171,7 @@ fn metrics_of_every_state_keep_their_names_and_labels() {
 }
 
 /// Waits until the current lines include every line of the golden file `name`.
-fn assert_lines_remain(name: &str, current: impl Fn() -> BTreeSet<String>) {
+pub(crate) fn assert_lines_remain(name: &str, current: impl Fn() -> BTreeSet<String>) {
     let released = golden_or_record(name, || current().iter().flat_map(|line| [line, "\n"]).collect());
     until(&format!("the output has the lines of {name}"), SHORT, || {
         let current = current();

@@ -1,4 +1,4 @@
-//! Guards for releases 0.1.0 and 0.2.0: their stored data, messages, output, commands and Rust API keep working.
+//! Guards for releases 0.1.0 to 0.3.0: their stored data, messages, output, commands and APIs keep working.
 //!
 //! The files in `api/`, `fixtures/` and `golden/` describe the releases, and `tools/record-release` makes them from the
 //! released commits. When a test here fails, change the code and leave those files as they are.
@@ -11,11 +11,14 @@
 mod api;
 mod catalog;
 mod checksums;
+mod class_parameters;
 mod client;
 mod cluster_store;
 mod commands;
+mod http_api;
 mod interfaces;
 mod json_output;
+mod level_3;
 mod member_calls;
 mod messages;
 #[path = "../harness/nbd.rs"]
@@ -23,6 +26,7 @@ mod messages;
 mod nbd;
 mod relocation;
 mod samples;
+mod schemas;
 mod site;
 mod upgrade;
 mod upgrade_volumes;
@@ -31,10 +35,14 @@ mod volumes;
 #[allow(dead_code, reason = "shared with the system tests, which use more of it")]
 mod wait;
 
+// The CSI driver's parser, which `class_parameters` compiles, imports `tonic::Status`.
+extern crate self as tonic;
+use class_parameters::Status;
+
 /// The release that `SHIMAI_COMPAT_RECORD` records, and its directory in `golden/`.
-const LATEST_RELEASE: &str = "0.2.0";
+const LATEST_RELEASE: &str = "0.3.0";
 /// The directories of the earlier releases in `golden/`. That of 0.1.0 is `golden/` itself.
-const EARLIER_RELEASES: [&str; 1] = ["."];
+const EARLIER_RELEASES: [&str; 2] = [".", "0.2.0"];
 
 /// Returns the lines that any release has in its golden file `name`.
 ///

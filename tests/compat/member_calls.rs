@@ -1,4 +1,4 @@
-//! A daemon understands the calls that a member of release 0.2.0 sends, and replies with the keys that such a member reads.
+//! A daemon understands the calls that members of 0.2.0 and 0.3.0 send, and replies with the keys that they read.
 //!
 //! The test takes the place of the arbiter and sends the bytes itself, so it depends on no type of a call.
 //! `upgrade_volumes` covers the other direction, with the release's programs.
@@ -40,6 +40,33 @@ fn calls() -> Vec<(&'static str, Value)> {
     ]
 }
 
+/// The calls that release 0.3.0 added. That release also puts `typed` before a topic, to get an error in JSON.
+fn calls_of_level_3() -> Vec<(&'static str, Value)> {
+    vec![
+        ("typed member-warnings true", json!({})),
+        (r#"typed volume-activity "new""#, json!({"node": "alpha"})),
+        (r#"typed export-state ["new",1]"#, json!({"is_applied": true, "writers": 0})),
+        (r#"typed volume-users "new""#, json!({"has_client": false})),
+        (
+            r#"typed snapshot {"arrive":{"id":7,"stage":"prepared","party":"new","parties":["new"],"limit":{"secs":5,"nanos":0}}}"#,
+            Value::Null,
+        ),
+    ]
+}
+
+/// Calls of release 0.3.0 about a disk or a job that does not exist.
+const REFUSED_AT_LEVEL_3: [&str; 3] = [
+    r#"snapshot {"read":{"volume":"new","disk":7,"offset":0}}"#,
+    r#"snapshot {"checksums":{"volume":"new","disk":7,"blocks":{"start":0,"end":1}}}"#,
+    r#"on-primary {"Next":{"id":7}}"#,
+];
+
+/// Jobs that release 0.3.0 forwards to the Primary, with ids from 1. They fail, because the volume does not exist.
+const FORWARDED: [&str; 2] = [
+    r#"on-primary {"Start":{"id":1,"job":{"Verify":{"id":1,"verb":"verify","resource":"missing"}}}}"#,
+    r#"on-primary {"Start":{"id":2,"job":{"Backup":{"resource":"missing","directory":"@DIR@/alpha","is_full":true}}}}"#,
+];
+
 /// Steps of a snapshot that the catalog does not have.
 const REFUSED: [&str; 2] =
     [r#"snapshot {"prepare":{"volume":"new","disk":7,"version":1}}"#, r#"snapshot {"capture":{"disk":7}}"#];
@@ -67,17 +94,33 @@ fn daemon_replies_to_every_released_call() {
 
     assert_eq!(call("replacements", ""), Ok(json!([])));
     assert!(call("rollout", "catalog-level").unwrap().as_u64() >= Some(2));
-    check("member-calls", || {
-        let replies = calls().into_iter().map(|(body, expected)| {
+    let replies_to = |calls: Vec<(&str, Value)>| -> String {
+        let replies = calls.into_iter().map(|(body, expected)| {
             let reply = call("rollout", body).unwrap_or_else(|why| panic!("{body}: {why}"));
             assert_eq!(first_loss(&expected, &reply), None, "{body}: {reply}");
-            let topic = body.split([' ', '{']).next().unwrap();
+            let topic = body.trim_start_matches("typed ").split([' ', '{']).next().unwrap();
             json!({topic: reply}).to_string()
         });
         replies.collect()
-    });
+    };
+    check("member-calls", || replies_to(calls()));
     let unknown = call("rollout", r#"snapshot {"unknown":{}}"#).unwrap_err();
-    for body in REFUSED {
+    for body in REFUSED.into_iter().chain(REFUSED_AT_LEVEL_3) {
         assert_ne!(call("rollout", body).unwrap_err(), unknown, "{body}");
     }
+
+    assert!(call("rollout", "catalog-level").unwrap().as_u64() >= Some(3));
+    check("level-3/member-calls", || replies_to(calls_of_level_3()));
+    for (id, body) in (1..).zip(FORWARDED) {
+        // A reply is null if the job has had no output for a second.
+        let next = format!(r#"on-primary {{"Next":{{"id":{id}}}}}"#);
+        let bodies = std::iter::once(body).chain(std::iter::repeat_n(next.as_str(), 60));
+        let mut replies = bodies.map(|it| call("rollout", it).unwrap_or_else(|why| panic!("{it}: {why}")));
+        let reply = replies.find(|reply| !reply.is_null()).expect("the job replies");
+        assert!(reply["failed"]["exit"].is_u64() && reply["failed"]["sentence"].is_string(), "{body}: {reply}");
+    }
+    let typed = br#"typed pool-usage "missing""#.to_vec();
+    let reply = runtime.block_on(member.call("alpha", "rollout", typed, SHORT)).unwrap();
+    let error = String::from_utf8(reply.strip_prefix(b"error ").expect("the reply is an error").to_vec()).unwrap();
+    check("level-3/member-error", || error.clone());
 }

@@ -119,6 +119,23 @@ fn replies_about_storage_keep_every_field() {
 }
 
 #[test]
+fn calls_and_replies_of_the_management_api_keep_every_field() {
+    assert_samples_survive::<shimai::api::socket::Call>("0.3.0/control/api-call");
+    assert_samples_survive::<shimai::api::socket::Message>("0.3.0/control/api-message");
+}
+
+#[test]
+fn storage_messages_keep_the_fields_of_level_3() {
+    assert_samples_survive::<control::checksums::ChecksumStatus>("0.3.0/control/checksum-status");
+    assert_samples_survive::<grants::CopyEntry>("0.3.0/members/copy-entry");
+    assert_samples_survive::<control::copies::CopyStatus>("0.3.0/members/copy-status");
+    assert_samples_survive::<catalog::CatalogError>("0.3.0/members/catalog-error");
+    assert_samples_survive::<storage::StorageReport>("0.3.0/members/storage-report");
+    assert_samples_survive::<catalog::DiskDescription>("0.3.0/members/disk-description");
+    assert_samples_survive::<consensus::NewAddresses>("0.3.0/members/new-addresses");
+}
+
+#[test]
 fn comparison_allows_added_keys_and_reports_every_other_change() {
     let loss = |current: Value| first_loss(&json!({"a": [{"b": 1}]}), &current);
     assert_eq!(loss(json!({"a": [{"b": 1, "new": 2}], "new": 3})), None);

@@ -27,6 +27,9 @@ pub(crate) const COPY_NODES: [&str; 3] = ["alpha", "bravo", NEW_NODE];
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures");
 
+/// The file with the users of the HTTP servers. If a site has it, requests need a password.
+pub(crate) const HTTP_USERS: &str = "http-users";
+
 /// The port by which a test claims a range of loopback addresses.
 const CLAIM_PORT: u16 = 7779;
 
@@ -127,6 +130,7 @@ impl Site {
         command.arg("--state-dir").arg(self.path(&format!("{node}/state")));
         command.args(["--buffered", "--parent", &std::process::id().to_string()]);
         command.args(["--http-listen", &self.http_address(node)]);
+        command.args(self.path(HTTP_USERS).exists().then(|| format!("--http-users={HTTP_USERS}")));
         command.args((!NODES.contains(&node) && node != NEW_NODE).then_some("--arbiter"));
         self.daemons.insert(node, command.stdin(Stdio::null()).stderr(log).spawn().unwrap());
         self.retry(node, "events --now");
