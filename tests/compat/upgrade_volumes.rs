@@ -1,4 +1,4 @@
-//! A cluster with a two-copy and a three-copy volume is upgraded from release 0.2.0, one member at a time.
+//! A cluster with a two-copy and a three-copy volume is upgraded from release 0.2.0 or 0.3.0, one member at a time.
 //!
 //! Clients verify their writes throughout. While the versions are mixed, a member of each runs the storage commands.
 //! Without the release's programs (see `upgrade`), the test restarts one member and runs the commands once.
@@ -18,8 +18,25 @@ const VOLUMES: [&str; 2] = ["pair", "triple"];
 #[test]
 #[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test compat` runs it")]
 fn created_volumes_and_their_commands_work_throughout_a_rolling_upgrade() {
+    upgrade_from("0.2.0", 2);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "too slow without optimisation; `cargo xtask test compat` runs it")]
+fn volumes_with_checksums_and_their_commands_work_throughout_a_rolling_upgrade() {
+    upgrade_from("0.3.0", 3);
+}
+
+/// Upgrades a cluster from a release whose highest catalog level is `level`.
+fn upgrade_from(version: &str, level: u32) {
+    let run_commands = |site: &Site, author: &str, name: &str, copies: usize| {
+        run_commands(site, author, name, copies);
+        if level >= 3 {
+            run_commands_of_level_3(site, author, name);
+        }
+    };
     let mut site = Site::empty();
-    site.programs = release_programs("0.2.0", COPY_NODES);
+    site.programs = release_programs(version, COPY_NODES);
     create_cluster(&mut site);
     let numbers = member_numbers(&site.json("alpha", "cluster status --json"));
     let clients = VOLUMES.map(|volume| Client::start(&site, volume));
@@ -27,8 +44,10 @@ fn created_volumes_and_their_commands_work_throughout_a_rolling_upgrade() {
         // The package is upgraded, and the daemon has not been restarted.
         run_commands(&site, "alpha", "new-client", 2);
         assert_eq!(site.json("alpha", "volume show pair --json")["size"], 16 << 20);
-        let refusal = site.try_run("alpha", "snapshot create pair keyed --key k", "").unwrap_err();
-        assert!(refusal.contains("shimaid is older"), "{refusal}");
+        if level < 3 {
+            let refusal = site.try_run("alpha", "snapshot create pair keyed --key k", "").unwrap_err();
+            assert!(refusal.contains("shimaid is older"), "{refusal}");
+        }
         site.programs.insert("alpha", release);
     }
     let wait_for_progress = || clients.iter().for_each(Client::wait_for_progress);
@@ -85,6 +104,26 @@ fn move_primary(site: &Site, volume: &str, node: &str) {
         site.retry(node, &format!("check primary {volume}"));
         site.retry(node, &format!("resource clear {volume}-clone"));
         site.wait_for_members();
+    }
+}
+
+/// Uses an idempotency key, a snapshot of both volumes, an export and a scrub while the volumes are in use.
+fn run_commands_of_level_3(site: &Site, author: &str, name: &str) {
+    let create = format!("snapshot create pair {name}-both --with triple --key {name} --json");
+    assert_eq!(site.json(author, &create)["changed"], true);
+    for member in COPY_NODES {
+        assert_eq!(site.json(member, &create)["changed"], false, "on {member}");
+    }
+    site.run(author, &format!("volume export triple --client {name} --read-only --credentials {name}-credentials"));
+    site.run(author, &format!("volume unexport triple --client {name}"));
+    for volume in VOLUMES {
+        let export = format!("{volume}@{name}-both");
+        assert_image(&site.read_export("alpha", &export), &site.read_export("bravo", &export));
+        site.run(author, &format!("snapshot delete {volume} {name}-both"));
+        site.run(author, &format!("verify --wait {volume}"));
+        for copy in site.json(author, &format!("volume show {volume} --json"))["copies"].as_array().unwrap() {
+            assert_eq!([&copy["checksums"]["healed-blocks"], &copy["checksums"]["bad-blocks"]], [0, 0], "{copy}");
+        }
     }
 }
 

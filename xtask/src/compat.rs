@@ -19,7 +19,7 @@ struct Release {
     upgrade_test: &'static str,
 }
 
-const RELEASES: [Release; 2] = [
+const RELEASES: [Release; 3] = [
     Release {
         version: "0.1.0",
         commit: "614d7bd",
@@ -31,6 +31,12 @@ const RELEASES: [Release; 2] = [
         commit: "91b95dec",
         criterion: "0.8",
         upgrade_test: "upgrade_volumes::created_volumes_and_their_commands_work_throughout_a_rolling_upgrade",
+    },
+    Release {
+        version: "0.3.0",
+        commit: "02dd73b9",
+        criterion: "0.8",
+        upgrade_test: "upgrade_volumes::volumes_with_checksums_and_their_commands_work_throughout_a_rolling_upgrade",
     },
 ];
 
@@ -132,7 +138,7 @@ fn profiles(manifest: &str) -> String {
 fn build_release(release: &Release, directory: &Path) -> Result<()> {
     let source = &PathBuf::from(format!("target/compat/source-{}", release.version));
     extract(release, source, &["."])?;
-    // Both commits have the same package version and old file times, so in one directory cargo could confuse their builds.
+    // Commits can have the same package version and old file times, so in one directory cargo could confuse their builds.
     let target = std::path::absolute(format!("target/compat/build-{}", release.version))?;
     execute(
         cargo().current_dir(source).args(["build", "--locked", "--release", "--bins", "--target-dir"]).arg(&target),
